@@ -24,6 +24,8 @@ $(STAMP): pyproject.toml constraints.txt
 	  $(INSTALL) -e ".[$$extra]" 2>$(VENV)/$$extra.log || echo "without the extra '$$extra'," \
 	    "see $(VENV)/$$extra.log; tests that need it are skipped" >&2; \
 	done
+	@# libp2p depends on trio-typing, whose outdated stubs would hide trio's own types from mypy.
+	@rm -rf $(VENV)/lib/python*/site-packages/trio-stubs
 	@touch $@
 
 demo: setup ## Train a model on this machine with six nodes, killing some on the way.

@@ -15,21 +15,21 @@ import trio
 
 from benchmarks.expert_rpc_work import SPECS, Timed, in_threads, make_module, rows_of
 from benchmarks.workers import answer_line
-from moe.peer import ExpertPeer, PeerSettings
-from node.host.clock import unix_s
-from node.host.identity import Identity
-from node.p2pd.host import P2pdHost
-from node.p2pd.process import P2pdOptions
-from protocols.frames import Limits
-from protocols.ids import PeerID, RunID
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.ports import DirectoryRecord
-from protocols.replies import Hello
-from protocols.run import SgdSpec
-from swarm.calls import Caller, Guard
-from swarm.calls.endpoints import Endpoints
-from swarm.calls.rates import UNLIMITED
-from swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.moe.peer import ExpertPeer, PeerSettings
+from murmura.node.host.clock import unix_s
+from murmura.node.host.identity import Identity
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import SgdSpec
+from murmura.swarm.calls import Caller, Guard
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.calls.rates import UNLIMITED
+from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 
 RUN = RunID(bytes(32))
 SGD = SgdSpec(kind="sgd", lr=1e-4, momentum=0.0, weight_decay=0.0)

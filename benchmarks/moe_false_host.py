@@ -18,11 +18,11 @@ from torch import Tensor
 
 from benchmarks.pipeline.nodes import USUAL, join, start
 from benchmarks.workers import processor
-from moe.server import Expert, ExpertServer
-from node.cli import main as murmura
-from node.control.local import LocalNode
-from node.demo.scenarios.moe.plan import NODES, make_plan
-from protocols.moe.messages import Output
+from murmura.moe.server import Expert, ExpertServer
+from murmura.node.cli import main as murmura
+from murmura.node.control.local import LocalNode
+from murmura.node.demo.scenarios.moe.plan import NODES, make_plan
+from murmura.protocols.moe.messages import Output
 
 MEASURED_S: Final = 120.0
 _FALSE: Final = "false"

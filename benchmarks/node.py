@@ -22,9 +22,9 @@ from typing import Any, Final
 import click
 
 from benchmarks.workers import cpu_seconds_of, processor
-from node.control.local import MURMURA, LocalNode, stop_all
-from node.host.identity import Identity
-from swarm.data.text import read_text
+from murmura.node.control.local import MURMURA, LocalNode, stop_all
+from murmura.node.host.identity import Identity
+from murmura.swarm.data.text import read_text
 
 BOUNDS: Final[dict[str, float]] = {
     "ready_seconds": 1.5,

@@ -11,16 +11,16 @@ from typing import Any
 import trio
 
 from benchmarks.workers import answer_line
-from node.host.identity import Identity
-from node.p2pd.host import P2pdHost
-from node.p2pd.process import P2pdOptions
-from protocols.frames import PREFIX_BYTES, FrameKind, TensorSpec, encode_frame
-from protocols.handshake import protocol_of
-from protocols.ids import PeerID
-from protocols.replies import Hello
-from protocols.schema import encode
-from swarm.calls import Answer, Caller, Incoming, Service, WireTensor
-from swarm.calls.channel import allocate
+from murmura.node.host.identity import Identity
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.protocols.frames import PREFIX_BYTES, FrameKind, TensorSpec, encode_frame
+from murmura.protocols.handshake import protocol_of
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Caller, Incoming, Service, WireTensor
+from murmura.swarm.calls.channel import allocate
 
 SERVICE = "benchmark"
 DEADLINE_S = 120.0

@@ -1,4 +1,4 @@
-# Build from the root of the repository: docker build -f deploy/Dockerfile -t murmura:0.1.0 .
+# Build from the root of the repository: docker build -f deploy/Dockerfile -t murmura:0.2.0 .
 FROM python:3.11-slim-bookworm AS build
 
 # Another index that has torch without CUDA makes the image some gigabytes smaller; see deploy/README.md.

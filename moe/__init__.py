@@ -10,3 +10,7 @@ placing     snapshots, adoption and hand-over: the shell of protocols.moe.placem
 model       a byte transformer whose feed-forward layers are remote mixtures
 mode        all of it as one mode of a run
 """
+
+from murmura.protocols.earlier_names import redirect
+
+redirect(__name__)

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from moe.errors import BridgeClosedError
+from murmura.moe.errors import BridgeClosedError
 
 Result = TypeVar("Result")
 

@@ -17,28 +17,28 @@ import msgpack
 import trio
 from torch import Tensor
 
-from moe.info import EXPERT_PREFIX
-from moe.server import Expert
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec, unpack_untrusted
-from protocols.ids import RunID
-from protocols.moe.messages import (
+from murmura.moe.info import EXPERT_PREFIX
+from murmura.moe.server import Expert
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec, unpack_untrusted
+from murmura.protocols.ids import RunID
+from murmura.protocols.moe.messages import (
     HOSTS_MAX,
     Seen,
     SnapshotOffer,
     UIDText,
     signed_bytes,
 )
-from protocols.moe.placement import Placement
-from protocols.moe.uid import ExpertUID
-from protocols.ports import Signer
-from protocols.schema import SchemaError, Size, decode, encode
-from swarm.hosting.compute import ComputeThread
-from swarm.mode import RunContext
-from swarm.state.checkpoint import FOLDER, Checkpoint
-from swarm.state.part import Part, PartFacts
-from swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-from swarm.state.snapshot import Restore, Snapshot
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.ports import Signer
+from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import RunContext
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.state.snapshot import Restore, Snapshot
 
 log = logging.getLogger(__name__)
 

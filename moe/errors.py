@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.uid import ExpertUID
 
 _NAMED_MAX = 8
 

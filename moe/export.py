@@ -12,25 +12,25 @@ import torch
 import trio
 from torch import Tensor
 
-from moe.disk import part_name, part_of
-from moe.info import TRUNK
-from moe.model import expert_parameter
-from moe.peer import ExpertPeer
-from moe.placing import ExpertPlacing
-from protocols.moe.settings import MoeSpec
-from protocols.moe.uid import ExpertUID
-from protocols.run import ByteTransformerSpec, StartSpec, start_digest
-from protocols.schema import encode
-from swarm.gossip.models import Models
-from swarm.gossip.peer import GossipPeer
-from swarm.hosting.module import PARAMETERS
-from swarm.mode import ExportRefusedError, RunContext
-from swarm.resources import Resources
-from swarm.state.checkpoint import WHOLE
-from swarm.state.checkpoint_tensors import write_checkpoint
-from swarm.state.export import write_tensors
-from swarm.state.part import PartFacts
-from swarm.state.transfer import Fetch, FetchError
+from murmura.moe.disk import part_name, part_of
+from murmura.moe.info import TRUNK
+from murmura.moe.model import expert_parameter
+from murmura.moe.peer import ExpertPeer
+from murmura.moe.placing import ExpertPlacing
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.run import ByteTransformerSpec, StartSpec, start_digest
+from murmura.protocols.schema import encode
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.gossip.peer import GossipPeer
+from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.mode import ExportRefusedError, RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.checkpoint import WHOLE
+from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.state.export import write_tensors
+from murmura.swarm.state.part import PartFacts
+from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 8
 """For one expert, with a look at the directory in between."""

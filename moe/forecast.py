@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.frames import DTYPE_BYTES
-from protocols.moe.settings import COSINE_WIDTH, MoeSpec
-from protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec
-from swarm.mode_info import Forecast
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec
+from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec
+from murmura.swarm.mode_info import Forecast
 
 _VOCABULARY: Final = 256
 _TRUNK_VECTORS: Final = 5

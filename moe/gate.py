@@ -13,7 +13,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from protocols.moe.settings import COSINE_WIDTH
+from murmura.protocols.moe.settings import COSINE_WIDTH
 
 _TEMPERATURE: Final = 0.3
 

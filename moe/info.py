@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from moe.forecast import forecast
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, RunSpec
-from protocols.run.data import TextSpec
-from swarm.data.text import read_run_text
-from swarm.mode_info import Metric, ModeInfo, NodeOptions
-from swarm.units import Unit
+from murmura.moe.forecast import forecast
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.protocols.run.data import TextSpec
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions
+from murmura.swarm.units import Unit
 
 MODE: Final = "moe"
 EXPERT_PREFIX: Final = "expert/"
@@ -63,13 +63,13 @@ def _percentiles(what: str, text: str) -> tuple[Metric, ...]:
 INFO: Final = ModeInfo(
     name=MODE,
     summary="feed-forward layers are experts that live on the nodes; every node asks those it needs",
-    build="moe.mode:MoeMode",
+    build="murmura.moe.mode:MoeMode",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "experts_alive", "experts", "experts_hosted"),
         *("experts_adopted", "experts_lost", "steps_failed", "staleness", "search_p50_ms"),
         *("search_p95_ms", "call_p50_ms", "call_p95_ms", "waiting_for"),
     ),
-    measure="moe.measure:measure",
+    measure="murmura.moe.measure:measure",
     metrics=(
         Metric(key="experts", help="Experts of the run."),
         Metric(key="experts_alive", help="Experts whose host this node can name."),
@@ -112,9 +112,9 @@ INFO: Final = ModeInfo(
     checkpoint_parts=checkpoint_parts,
     forecast=forecast,
     nodes_to_start=lambda run: run.settings(MoeSpec).nodes_to_start,
-    check_start="moe.start:check_start",
-    build_exported="moe.whole:build_exported",
-    name_in_model="moe.model:name_in_model",
+    check_start="murmura.moe.start:check_start",
+    build_exported="murmura.moe.whole:build_exported",
+    name_in_model="murmura.moe.model:name_in_model",
     options={
         "checkpoint": "also write a whole checkpoint, moments and all, to this node's disk: another run can begin from it"
     },

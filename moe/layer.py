@@ -17,11 +17,11 @@ from typing import Any, Final, Literal
 import torch
 from torch import Tensor, nn
 
-from moe.errors import TooFewExpertsError
-from moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
-from moe.network import Answered, ExpertNetwork
-from protocols.moe.dispatch import absurd
-from protocols.moe.uid import ExpertUID, Grid
+from murmura.moe.errors import TooFewExpertsError
+from murmura.moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
+from murmura.moe.network import Answered, ExpertNetwork
+from murmura.protocols.moe.dispatch import absurd
+from murmura.protocols.moe.uid import ExpertUID, Grid
 
 ROUNDS_MAX: Final = 4
 """Choices of other experts for rows that have too few answers."""

@@ -8,11 +8,11 @@ from typing import Final
 
 import torch
 
-from moe.model import build_feed_forward
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, RunSpec
-from swarm.hosting.module import HostedModule
-from swarm.measuring import Measured, rate
+from murmura.moe.model import build_feed_forward
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.measuring import Measured, rate
 
 ROWS: Final = 256
 """Of one call: a few samples' worth, as gates send them."""

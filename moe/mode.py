@@ -15,55 +15,52 @@ import statistics
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 import trio
 from torch import Tensor
 
-from moe.disk import part_name, part_of
-from moe.errors import BridgeClosedError, TooFewExpertsError
-from moe.export import Export
-from moe.info import MODE, TRUNK
-from moe.measure import experts_in_a_second, rows_per_s
-from moe.model import build_feed_forward, mixtures
-from moe.peer import ExpertPeer, PeerSettings
-from moe.placing import ExpertPlacing
-from moe.server import ROWS_MAX
-from moe.table import call_figures, expert_rows, host_rows
-from moe.task import MoeTask
-from protocols.frames import Limits, number_untrusted
-from protocols.ids import PeerID
-from protocols.links import RELAYED_FACTOR
-from protocols.moe.settings import MoeSpec
-from protocols.moe.uid import ExpertUID
-from protocols.ports import DirectoryRecord
-from protocols.run import ByteTransformerSpec, TextSpec
-from protocols.state_calls import STATE_SERVICE
-from swarm.calls import Answer, Incoming, Refusal
-from swarm.calls.endpoints import Endpoint
-from swarm.data.errors import DataError
-from swarm.data.text import read_run_text
-from swarm.gossip.models import Models
-from swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
-from swarm.hosting.compute import ComputeThread, torch_threads
-from swarm.hosting.schedule import learning_rate
-from swarm.learner.learner import Learner, TrainedBatch
-from swarm.learner.pace import Pace
-from swarm.learner.task import Evaluation
-from swarm.mode import ExportRefusedError, Progress, RunContext
-from swarm.presence import Presence
-from swarm.resources import Resources
-from swarm.state.initial import InitialState, StartMisfitError
-from swarm.state.manifest import MANIFEST_BYTES_MAX
-from swarm.state.part import Part
-from swarm.state.snapshot import Snapshot, expected_specs
-from swarm.state.transfer import Snapshots as StateService
-from swarm.whole_model.own_model import OwnModel
-from swarm.whole_model.own_note import OwnNote
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.moe.disk import part_name, part_of
+from murmura.moe.errors import BridgeClosedError, TooFewExpertsError
+from murmura.moe.export import Export
+from murmura.moe.info import MODE, TRUNK
+from murmura.moe.measure import experts_in_a_second, rows_per_s
+from murmura.moe.model import build_feed_forward, mixtures
+from murmura.moe.peer import ExpertPeer, PeerSettings
+from murmura.moe.placing import ExpertPlacing
+from murmura.moe.server import ROWS_MAX
+from murmura.moe.table import call_figures, expert_rows, host_rows
+from murmura.moe.task import MoeTask
+from murmura.protocols.frames import Limits, number_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.links import RELAYED_FACTOR
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.run import ByteTransformerSpec, TextSpec
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.calls import Answer, Incoming, Refusal
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
+from murmura.swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.pace import Pace
+from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.presence import Presence
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.initial import InitialState, StartMisfitError
+from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.snapshot import Snapshot, expected_specs
+from murmura.swarm.state.transfer import Snapshots as StateService
+from murmura.swarm.whole_model.own_model import OwnModel
+from murmura.swarm.whole_model.own_note import OwnNote
 
 log = logging.getLogger(__name__)
 
@@ -152,7 +149,7 @@ class MoeMode:
     # --- taking part ---
 
     async def run(
-        self, resources: Resources, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         founds = await self._context.founding()
         self._resources = resources

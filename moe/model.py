@@ -14,18 +14,18 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
-from moe.info import EXPERT_PREFIX
-from moe.layer import RemoteMixtureOfExperts
-from moe.network import ExpertNetwork
-from protocols.moe.settings import MoeSpec
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.run import ByteTransformerSpec
-from swarm.models import byte_transformer
-from swarm.models.byte_transformer import ByteTransformerStage
-from swarm.models.classifier import build_quietly
-from swarm.models.cut import cut_of
-from swarm.models.initial import fill_uniform
+from murmura.moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
+from murmura.moe.info import EXPERT_PREFIX
+from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.moe.network import ExpertNetwork
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.run import ByteTransformerSpec
+from murmura.swarm.models import byte_transformer
+from murmura.swarm.models.byte_transformer import ByteTransformerStage
+from murmura.swarm.models.classifier import build_quietly
+from murmura.swarm.models.cut import cut_of
+from murmura.swarm.models.initial import fill_uniform
 
 
 class FeedForward(nn.Module):

@@ -17,13 +17,13 @@ import torch
 import trio
 from torch import Tensor
 
-from moe.bridge import Bridge
-from moe.search import ExpertSearch
-from moe.server import ExpertServer, answer_rows_untrusted
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.moe.dispatch import ELSEWHERE, Absent, Dispatch, kind_of
-from protocols.moe.messages import (
+from murmura.moe.bridge import Bridge
+from murmura.moe.search import ExpertSearch
+from murmura.moe.server import ExpertServer, answer_rows_untrusted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, Dispatch, kind_of
+from murmura.protocols.moe.messages import (
     EXPERT_SERVICE,
     Backward,
     Forward,
@@ -33,9 +33,9 @@ from protocols.moe.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.moe.view import HostRecord
-from swarm.calls import (
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.moe.view import HostRecord
+from murmura.swarm.calls import (
     Caller,
     CallError,
     CallTimeoutError,
@@ -43,7 +43,7 @@ from swarm.calls import (
     Refusal,
     StreamClosedError,
 )
-from swarm.tensors.wire import to_wire
+from murmura.swarm.tensors.wire import to_wire
 
 log = logging.getLogger(__name__)
 

@@ -13,21 +13,21 @@ from typing import Any, Final
 import trio
 from torch import nn
 
-from moe.bridge import Bridge
-from moe.network import RemoteExperts
-from moe.search import ExpertAnnouncer, ExpertSearch
-from moe.server import Expert, ExpertServer, build_expert
-from protocols.ids import PeerID, RunID
-from protocols.moe.dispatch import Dispatch
-from protocols.moe.settings import MoeSpec
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.moe.view import PrefixView
-from protocols.ports import Directory
-from protocols.run import OptimizerSpec, RunSpec
-from swarm.calls import Caller
-from swarm.calls.endpoints import Endpoint
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.optimizers import MakeOptimizer
+from murmura.moe.bridge import Bridge
+from murmura.moe.network import RemoteExperts
+from murmura.moe.search import ExpertAnnouncer, ExpertSearch
+from murmura.moe.server import Expert, ExpertServer, build_expert
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.dispatch import Dispatch
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.moe.view import PrefixView
+from murmura.protocols.ports import Directory
+from murmura.protocols.run import OptimizerSpec, RunSpec
+from murmura.swarm.calls import Caller
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.optimizers import MakeOptimizer
 
 _SMALL_GRID: Final = 4096
 """Prefixes of a grid that are all kept fresh; of a larger one only those that searches ask for."""

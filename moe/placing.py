@@ -14,22 +14,22 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from moe.disk import (
+from murmura.moe.disk import (
     ExpertDisk,
     part_name,
     part_of,
     snapshot_name,
 )
-from moe.peer import ExpertPeer
-from moe.replicating import ReplicaPlacing
-from moe.second_opinion import SecondOpinion
-from moe.server import Expert, build_expert
-from moe.snapshots import ExpertSnapshots
-from protocols.core import DrainWanted, Tick
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits, TensorSpec
-from protocols.ids import PeerID
-from protocols.moe.events import (
+from murmura.moe.peer import ExpertPeer
+from murmura.moe.replicating import ReplicaPlacing
+from murmura.moe.second_opinion import SecondOpinion
+from murmura.moe.server import Expert, build_expert
+from murmura.moe.snapshots import ExpertSnapshots
+from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits, TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import (
     Adopt,
     Announce,
     AnswerHandOver,
@@ -57,8 +57,8 @@ from protocols.moe.events import (
     Suspected,
     TakeSnapshot,
 )
-from protocols.moe.membership import DISTRUST_S
-from protocols.moe.messages import (
+from murmura.protocols.moe.membership import DISTRUST_S
+from murmura.protocols.moe.messages import (
     EXPERTS_SERVICE,
     Alive,
     HandOver,
@@ -77,14 +77,14 @@ from protocols.moe.messages import (
     encode_message,
     uid_untrusted,
 )
-from protocols.moe.placement import Placement
-from protocols.moe.replicas import Replicas
-from protocols.moe.settings import MoeSpec
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.moe.view import HostRecord
-from protocols.replies import ErrorCode
-from protocols.run import OptimizerSpec
-from swarm.calls import (
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.replicas import Replicas
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.moe.view import HostRecord
+from murmura.protocols.replies import ErrorCode
+from murmura.protocols.run import OptimizerSpec
+from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
     Caller,
@@ -92,15 +92,15 @@ from swarm.calls import (
     Incoming,
     Refusal,
 )
-from swarm.calls.endpoints import Endpoint
-from swarm.driver import Driver
-from swarm.hosting.compute import ComputeThread
-from swarm.mode import RunContext
-from swarm.resources import Resources
-from swarm.state.initial import StartMisfitError
-from swarm.state.part import Part
-from swarm.state.snapshot import expected_specs
-from swarm.state.transfer import Fetch, FetchedState, FetchError
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.driver import Driver
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.initial import StartMisfitError
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError
 
 log = logging.getLogger(__name__)
 

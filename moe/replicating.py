@@ -15,14 +15,14 @@ import torch
 import trio
 from torch import Tensor
 
-from moe.peer import ExpertPeer
-from moe.server import Expert
-from protocols.core import DrainWanted
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.moe.dispatch import NORM_FACTOR
-from protocols.moe.messages import (
+from murmura.moe.peer import ExpertPeer
+from murmura.moe.server import Expert
+from murmura.protocols.core import DrainWanted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.dispatch import NORM_FACTOR
+from murmura.protocols.moe.messages import (
     EXPERT_SERVICE,
     Average,
     Averaged,
@@ -35,7 +35,7 @@ from protocols.moe.messages import (
     encode_message,
     uid_untrusted,
 )
-from protocols.moe.replicas import (
+from murmura.protocols.moe.replicas import (
     Appoint,
     Appointed,
     AverageAsked,
@@ -55,14 +55,22 @@ from protocols.moe.replicas import (
     RightfulSeen,
     StopServing,
 )
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
-from protocols.replies import ErrorCode
-from swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import NonFiniteError
-from swarm.state.transfer import FetchedState, FetchError
-from swarm.tensors.wire import from_wire, to_wire
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
+from murmura.protocols.replies import ErrorCode
+from murmura.swarm.calls import (
+    CALL_FAILURES,
+    Answer,
+    Caller,
+    CallError,
+    Incoming,
+    Refusal,
+    WireTensor,
+)
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.state.transfer import FetchedState, FetchError
+from murmura.swarm.tensors.wire import from_wire, to_wire
 
 log = logging.getLogger(__name__)
 

@@ -14,30 +14,27 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import torch
 import trio
 from torch import Tensor, nn
 
-from moe.info import MODE
-from moe.network import Answered, ExpertNetwork
-from moe.peer import ExpertPeer, PeerSettings
-from moe.server import ROWS_MAX, Expert
-from moe.table import call_figures
-from protocols.frames import Limits
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.run import RunSpec, ScriptExpertsSpec, run_from_plain
-from swarm.calls.endpoints import Endpoint
-from swarm.hosting.optimizers import FlatOptimizer, MakeOptimizer, TorchOptimizer
-from swarm.hosting.torch_state import state_form
-from swarm.mode import ExportRefusedError, Progress, RunContext
-from swarm.presence import Presence
-from swarm.resources import Resources
-from swarm.state.part import Part
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.moe.info import MODE
+from murmura.moe.network import Answered, ExpertNetwork
+from murmura.moe.peer import ExpertPeer, PeerSettings
+from murmura.moe.server import ROWS_MAX, Expert
+from murmura.moe.table import call_figures
+from murmura.protocols.frames import Limits
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.run import RunSpec, ScriptExpertsSpec, run_from_plain
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.hosting.optimizers import FlatOptimizer, MakeOptimizer, TorchOptimizer
+from murmura.swarm.hosting.torch_state import state_form
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.presence import Presence
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.part import Part
 
 CLIP_NORM: Final = 1.0
 """On the gradient of each step of an expert: anybody in the run may send one."""
@@ -284,7 +281,7 @@ class ScriptExpertsMode:
         return self._peer.wire() if self._peer is not None else {}
 
     async def run(
-        self, resources: Resources, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         context = self._context
         self._part.epoch = int(context.unix_s() * 1000)

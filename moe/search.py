@@ -15,16 +15,16 @@ from typing import Any, Final
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.moe.announcements import Announcements
-from protocols.moe.lookups import PATIENCE_S, TICK_S, LookUps
-from protocols.moe.messages import statement_untrusted
-from protocols.moe.search import BeamSearch, Found
-from protocols.moe.uid import ExpertUID, Grid, Prefix
-from protocols.moe.view import HostStatement, PrefixView
-from protocols.ports import Directory, DirectoryRecord
-from protocols.records import run_key
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.announcements import Announcements
+from murmura.protocols.moe.lookups import PATIENCE_S, TICK_S, LookUps
+from murmura.protocols.moe.messages import statement_untrusted
+from murmura.protocols.moe.search import BeamSearch, Found
+from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.moe.view import HostStatement, PrefixView
+from murmura.protocols.ports import Directory, DirectoryRecord
+from murmura.protocols.records import run_key
 
 log = logging.getLogger(__name__)
 

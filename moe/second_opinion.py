@@ -20,14 +20,14 @@ import torch
 import trio
 from torch import Tensor
 
-from moe.disk import Held, tensors_of
-from moe.network import Answered
-from moe.server import Expert
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.uid import ExpertUID
-from swarm.hosting.compute import ComputeThread
+from murmura.moe.disk import Held, tensors_of
+from murmura.moe.network import Answered
+from murmura.moe.server import Expert
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 

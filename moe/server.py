@@ -19,10 +19,10 @@ import outcome
 import torch
 from torch import Tensor, nn
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits, TensorSpec
-from protocols.moe.admission import judge_call, judge_gradient
-from protocols.moe.messages import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits, TensorSpec
+from murmura.protocols.moe.admission import judge_call, judge_gradient
+from murmura.protocols.moe.messages import (
     EXPERT_SERVICE,
     Average,
     Backward,
@@ -33,16 +33,16 @@ from protocols.moe.messages import (
     encode_message,
     uid_untrusted,
 )
-from protocols.moe.uid import ExpertUID
-from protocols.run import OptimizerSpec
-from swarm.calls import Answer, Incoming, Refusal, WireTensor
-from swarm.calls.endpoints import Endpoint
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
-from swarm.hosting.finite import require_finite
-from swarm.hosting.module import HostedModule
-from swarm.hosting.optimizers import MakeOptimizer
-from swarm.tensors.wire import from_wire, spec_of, to_wire
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.run import OptimizerSpec
+from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
+from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.optimizers import MakeOptimizer
+from murmura.swarm.tensors.wire import from_wire, spec_of, to_wire
 
 ROWS_MAX: Final = 1 << 16
 """In one request."""

@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from torch import Tensor
 
-from moe.disk import Held, Writable, part_kept, part_of, sign, snapshot_name, tensors_of
-from moe.server import Expert, ExpertServer
-from protocols.frames import TensorSpec
-from protocols.moe.messages import SnapshotOffer, signed_bytes
-from protocols.moe.store import Store, Verdict
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
-from swarm.hosting.compute import ComputeThread
-from swarm.mode import RunContext
-from swarm.state.snapshot import Snapshot
+from murmura.moe.disk import Held, Writable, part_kept, part_of, sign, snapshot_name, tensors_of
+from murmura.moe.server import Expert, ExpertServer
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.moe.messages import SnapshotOffer, signed_bytes
+from murmura.protocols.moe.store import Store, Verdict
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import RunContext
+from murmura.swarm.state.snapshot import Snapshot
 
 
 class ExpertSnapshots:

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, cast
 
-from moe.disk import part_name
-from moe.info import TRUNK
-from moe.model import build_feed_forward, build_remote
-from protocols.frames import TensorSpec
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, RunSpec
-from swarm.hosting.module import HostedModule
-from swarm.state.checkpoint import Checkpoint
-from swarm.state.initial import StartMisfitError, check_whole
-from swarm.state.snapshot import expected_specs
+from murmura.moe.disk import part_name
+from murmura.moe.info import TRUNK
+from murmura.moe.model import build_feed_forward, build_remote
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.initial import StartMisfitError, check_whole
+from murmura.swarm.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

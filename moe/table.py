@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from moe.layer import LayerStats
-from moe.peer import ExpertPeer
-from protocols.ids import PeerID
-from protocols.moe.dispatch import Dispatch
-from protocols.moe.generation import changes
-from protocols.moe.uid import Grid
+from murmura.moe.layer import LayerStats
+from murmura.moe.peer import ExpertPeer
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.dispatch import Dispatch
+from murmura.protocols.moe.generation import changes
+from murmura.protocols.moe.uid import Grid
 
 
 def call_figures(peer: ExpertPeer) -> dict[str, Any]:

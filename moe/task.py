@@ -10,13 +10,13 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
-from moe.errors import TooFewExpertsError
-from moe.model import build_remote, mixtures
-from moe.network import ExpertNetwork
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, RunSpec
-from swarm.learner.sample import Sample
-from swarm.learner.task import Batch, TextTask
+from murmura.moe.errors import TooFewExpertsError
+from murmura.moe.model import build_remote, mixtures
+from murmura.moe.network import ExpertNetwork
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.learner.sample import Sample
+from murmura.swarm.learner.task import Batch, TextTask
 
 log = logging.getLogger(__name__)
 

@@ -7,11 +7,11 @@ from typing import Any
 
 from torch import Tensor, nn
 
-from moe.model import build_local
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec
-from protocols.schema import SchemaError, decode
-from swarm.state.export import ExportError, check_parameters
+from murmura.moe.model import build_local
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.state.export import ExportError, check_parameters
 
 
 def build_exported(about: Mapping[str, Any], tensors: Mapping[str, Tensor]) -> nn.Module:

@@ -1,44 +1,47 @@
-"""Murmura for Python programs: everything here is defined elsewhere, and nothing imports this.
+"""Murmura's Python API.
 
-    join, Swarm         take part in a run from a script, without a daemon        node.script.join
-    attach, Attachment  the steps of any torch optimizer take part in a run       node.script.attach
-    TrainerCallback     those of a `transformers.Trainer` do                      node.script.trainer
-    Optimizer           a torch optimizer whose model is averaged with others'    node.script.optimizer
-    Gossip              how: the `[gossip]` table of a run file                   protocols.gossip.settings
-    DiLoCo              or the `[collective]` table                               protocols.collective.settings
-    Server              hosts a script's own modules as experts for others        node.script.experts
-    RemoteMixtureOfExperts   a layer of remote experts, an ordinary nn.Module     node.script.experts
-    experts_run         a run for scripts that host and ask experts               moe.script
-    script_run          a run for scripts that train a model like this one        node.script.optimizer
-    read_run_file, RunSpec, Invite, read_invite                                   run files and invites
-    load_model          what `murmura export` wrote, to let it write               node.run.model
-    status_of           how any node in the world is doing                        node.light.ask
-    NodeError           what a person can put right                               node.errors
+    attach, Attachment       make any torch optimizer take part in a run
+    TrainerCallback          make a `transformers.Trainer` take part in a run
+    join, Swarm              join a run from a script, without a daemon
+    Optimizer                wrap a torch optimizer so that its model is averaged with the peers'
+    DiLoCo, Gossip           averaging strategies: the `[collective]` and `[gossip]` run-file tables
+    script_run               define a run for scripts that train the same model
+    Server                   host a script's modules as experts
+    RemoteMixtureOfExperts   an `nn.Module` whose experts run on other machines
+    experts_run              define a run for scripts that host and call experts
+    read_run_file, RunSpec   run files
+    read_invite, Invite      invites
+    load_model               load an export to generate text
+    status_of                query the status of a remote node
+    NodeError                an error that the user can correct
 
-Names are loaded when they are first used, so that asking a node for its status needs no torch.
+Names are imported on first use, so that querying a node does not load torch.
 """
 
 from __future__ import annotations
 
 import importlib
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from murmura.protocols.version import __version__ as __version__
+
 if TYPE_CHECKING:
-    from moe.script import experts_run
-    from node.errors import NodeError
-    from node.light.ask import status_of
-    from node.run.file import read_run_file
-    from node.run.model import open_model as load_model
-    from node.script.attach import Attachment, attach
-    from node.script.experts import RemoteMixtureOfExperts, Server
-    from node.script.join import Swarm, join
-    from node.script.optimizer import Optimizer, script_run
-    from node.script.trainer import TrainerCallback as TrainerCallback
-    from protocols.collective.settings import CollectiveSpec as DiLoCo
-    from protocols.gossip.settings import GossipSpec as Gossip
-    from protocols.invite import Invite
-    from protocols.invite import invite_from_text as read_invite
-    from protocols.run import RunSpec
+    from murmura.moe.script import experts_run
+    from murmura.node.errors import NodeError
+    from murmura.node.light.ask import status_of
+    from murmura.node.run.file import read_run_file
+    from murmura.node.run.model import open_model as load_model
+    from murmura.node.script.attach import Attachment, attach
+    from murmura.node.script.experts import RemoteMixtureOfExperts, Server
+    from murmura.node.script.join import Swarm, join
+    from murmura.node.script.optimizer import Optimizer, script_run
+    from murmura.node.script.trainer import TrainerCallback as TrainerCallback
+    from murmura.protocols.collective.settings import CollectiveSpec as DiLoCo
+    from murmura.protocols.gossip.settings import GossipSpec as Gossip
+    from murmura.protocols.invite import Invite
+    from murmura.protocols.invite import invite_from_text as read_invite
+    from murmura.protocols.run import RunSpec
 
 __all__ = [
     "Attachment",
@@ -62,26 +65,31 @@ __all__ = [
 ]
 
 _WHERE = {
-    "Attachment": ("node.script.attach", "Attachment"),
-    "DiLoCo": ("protocols.collective.settings", "CollectiveSpec"),
-    "Gossip": ("protocols.gossip.settings", "GossipSpec"),
-    "Invite": ("protocols.invite", "Invite"),
-    "NodeError": ("node.errors", "NodeError"),
-    "Optimizer": ("node.script.optimizer", "Optimizer"),
-    "RemoteMixtureOfExperts": ("node.script.experts", "RemoteMixtureOfExperts"),
-    "RunSpec": ("protocols.run", "RunSpec"),
-    "Server": ("node.script.experts", "Server"),
-    "Swarm": ("node.script.join", "Swarm"),
-    "TrainerCallback": ("node.script.trainer", "TrainerCallback"),
-    "attach": ("node.script.attach", "attach"),
-    "experts_run": ("moe.script", "experts_run"),
-    "join": ("node.script.join", "join"),
-    "load_model": ("node.run.model", "open_model"),
-    "read_invite": ("protocols.invite", "invite_from_text"),
-    "read_run_file": ("node.run.file", "read_run_file"),
-    "script_run": ("node.script.optimizer", "script_run"),
-    "status_of": ("node.light.ask", "status_of"),
+    "Attachment": ("murmura.node.script.attach", "Attachment"),
+    "DiLoCo": ("murmura.protocols.collective.settings", "CollectiveSpec"),
+    "Gossip": ("murmura.protocols.gossip.settings", "GossipSpec"),
+    "Invite": ("murmura.protocols.invite", "Invite"),
+    "NodeError": ("murmura.node.errors", "NodeError"),
+    "Optimizer": ("murmura.node.script.optimizer", "Optimizer"),
+    "RemoteMixtureOfExperts": ("murmura.node.script.experts", "RemoteMixtureOfExperts"),
+    "RunSpec": ("murmura.protocols.run", "RunSpec"),
+    "Server": ("murmura.node.script.experts", "Server"),
+    "Swarm": ("murmura.node.script.join", "Swarm"),
+    "TrainerCallback": ("murmura.node.script.trainer", "TrainerCallback"),
+    "attach": ("murmura.node.script.attach", "attach"),
+    "experts_run": ("murmura.moe.script", "experts_run"),
+    "join": ("murmura.node.script.join", "join"),
+    "load_model": ("murmura.node.run.model", "open_model"),
+    "read_invite": ("murmura.protocols.invite", "invite_from_text"),
+    "read_run_file": ("murmura.node.run.file", "read_run_file"),
+    "script_run": ("murmura.node.script.optimizer", "script_run"),
+    "status_of": ("murmura.node.light.ask", "status_of"),
 }
+
+# `murmura.pth` has not been read after `pip install --target`, or in a notebook that has just
+# installed the package. The hook is absent from a checkout that is not installed, and not needed there.
+with suppress(ModuleNotFoundError):
+    importlib.import_module("_murmura_import_hook")
 
 
 def __getattr__(name: str) -> Any:
@@ -89,3 +97,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"murmura has no {name!r}")
     module, attribute = _WHERE[name]
     return getattr(importlib.import_module(module), attribute)
+
+
+def __dir__() -> list[str]:
+    return [*__all__, "__version__"]

@@ -9,7 +9,7 @@ import errno
 from collections.abc import Mapping
 from typing import ClassVar, Final
 
-from node import exit_codes
+from murmura.node import exit_codes
 
 
 class NodeError(Exception):

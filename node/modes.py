@@ -9,15 +9,15 @@ import importlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from moe.info import INFO as MOE
-from protocols.run.tables import register_table
-from swarm.collective.info import INFO as COLLECTIVE
-from swarm.gossip.info import INFO as GOSSIP
-from swarm.mode_info import ModeInfo
-from swarm.pipeline.info import INFO as PIPELINE
+from murmura.moe.info import INFO as MOE
+from murmura.protocols.run.tables import register_table
+from murmura.swarm.collective.info import INFO as COLLECTIVE
+from murmura.swarm.gossip.info import INFO as GOSSIP
+from murmura.swarm.mode_info import ModeInfo
+from murmura.swarm.pipeline.info import INFO as PIPELINE
 
 if TYPE_CHECKING:
-    from swarm.mode import Mode, RunContext
+    from murmura.swarm.mode import Mode, RunContext
 
 MODES: Final[dict[str, ModeInfo]] = {
     info.name: info for info in (PIPELINE, GOSSIP, COLLECTIVE, MOE)

@@ -11,16 +11,12 @@ import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 import trio
 
-from protocols.errors import ProtocolError
-from swarm.mode import Progress
-
-if TYPE_CHECKING:
-    # trio-typing (it comes with libp2p) hides trio's own annotations from mypy; see swarm.calls.caller.
-    from trio_typing import TaskStatus
+from murmura.protocols.errors import ProtocolError
+from murmura.swarm.mode import Progress
 
 log = logging.getLogger(__name__)
 
@@ -39,7 +35,7 @@ class Service(Protocol):
         """One word, unique in the node; the key of its part of `status`."""
         ...
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled. Called again after it raised. Must call `task_status.started` when it is up."""
         ...
 

@@ -1,3 +1,5 @@
 """What peers say and what they decide. Pure: no clock, no IO, no tensors, no randomness of its own."""
 
-from protocols import earlier_names as earlier_names
+from murmura.protocols.earlier_names import redirect
+
+redirect(__name__)

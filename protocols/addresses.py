@@ -10,7 +10,7 @@ import string
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 ADDRESS_BYTES_MAX: Final = 256
 _HOMES: Final = tuple(

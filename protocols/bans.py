@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from protocols.ids import PeerID
-from protocols.schema import Range, Size
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Range, Size
 
 BAN_S: Final = 30 * 86_400.0
 """Of a ban that says nothing else. An identity costs nothing, so a longer one would keep nobody away."""

@@ -10,7 +10,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Mapping
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 
 def choose_partition(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from protocols.schema import Natural
+from murmura.protocols.schema import Natural
 
 
 @dataclass(frozen=True, slots=True, order=True)

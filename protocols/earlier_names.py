@@ -1,6 +1,10 @@
-"""Modules that stand elsewhere now, still importable by the names under which programs of others know them.
+"""Import aliases for the module names of earlier releases.
 
-Imported by `protocols`, on which every other package stands. Nothing in the project uses an earlier name.
+`node`, `swarm`, `moe` and `protocols` used to be top-level packages, and some of their modules have
+moved. An alias is the same module object as its target, so classes and registries exist only once.
+
+This module resolves names below a package that is already an alias. `murmura._import_hook` decides
+whether a top-level name is ours at all. Nothing in the project itself uses an earlier name.
 """
 
 from __future__ import annotations
@@ -9,10 +13,12 @@ import importlib
 import importlib.util
 import sys
 from collections.abc import Sequence
-from importlib.abc import Loader, MetaPathFinder
+from importlib.abc import InspectLoader, Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
-from types import ModuleType
-from typing import Final
+from types import CodeType, ModuleType
+from typing import Final, cast
+
+_PREFIX: Final = "murmura."
 
 MOVED: Final = {
     "node.checkpoint_export": "node.run.checkpoint_export",
@@ -33,11 +39,11 @@ MOVED: Final = {
     "swarm.gossip.own_model": "swarm.whole_model.own_model",
     "swarm.schedule": "swarm.hosting.schedule",
 }
-"""Earlier name -> present name, of modules and of whole packages."""
+"""Earlier name -> present name below `murmura`, for modules and whole packages."""
 
 
 def present_name(name: str) -> str | None:
-    """Return where a module is that had this name; None when it never had, or still has it."""
+    """Return the name below `murmura` of a module that has moved, or None if it has not."""
     moved, rest = name, ""
     while moved:
         if moved in MOVED:
@@ -47,31 +53,46 @@ def present_name(name: str) -> str | None:
     return None
 
 
-class _Present(Loader):
-    """Gives the module itself, so that a class is the same one under both names."""
+def alias_spec(name: str) -> ModuleSpec | None:
+    """Return a spec that imports one of our modules by its earlier name, or None if none had it."""
+    target = importlib.util.find_spec(_PREFIX + (present_name(name) or name))
+    if target is None:
+        return None
+    spec = ModuleSpec(name, _AliasLoader(target), origin=target.origin)
+    spec.submodule_search_locations = target.submodule_search_locations
+    return spec
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._spec: ModuleSpec | None = None
+
+def redirect(package: str) -> None:
+    """Make a package an alias if it is being imported by its directory name, as in a checkout."""
+    if not package.startswith(_PREFIX):
+        sys.modules[package] = importlib.import_module(_PREFIX + package)
+
+
+class _AliasLoader(Loader):
+    def __init__(self, target: ModuleSpec) -> None:
+        self._target = target
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        module = importlib.import_module(self._name)
-        self._spec = module.__spec__
-        return module
+        return importlib.import_module(self._target.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        module.__spec__ = self._spec  # the import system has put the earlier name's there
+        module.__spec__ = self._target  # the import system has replaced it with the alias's
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        """Support `python -m node.cli`."""
+        return cast("InspectLoader", self._target.loader).get_code(self._target.name)
 
 
-class _Finder(MetaPathFinder):
+class _SubmoduleFinder(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        name = present_name(fullname)
-        if name is None or importlib.util.find_spec(name) is None:
-            return None
-        return ModuleSpec(fullname, _Present(name))
+        parent = fullname.rpartition(".")[0]
+        real_name = getattr(sys.modules.get(parent), "__name__", None)
+        is_alias = real_name == _PREFIX + (present_name(parent) or parent)
+        return alias_spec(fullname) if is_alias else None
 
 
-sys.meta_path.insert(0, _Finder())
-# First, or the files of a package that has moved would be loaded a second time, under its earlier name.
+# Ahead of the path finder, which would load the files of an aliased package a second time.
+sys.meta_path.insert(0, _SubmoduleFinder())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 
 class ProtocolError(Exception):

@@ -14,7 +14,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Mapping
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 
 class Founding(enum.Enum):

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import msgpack
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 
 _PREFIX: Final = struct.Struct("<2sBBIQ")
 PREFIX_BYTES: Final = _PREFIX.size

@@ -11,9 +11,9 @@ from typing import Annotated, Final
 
 import msgpack
 
-from protocols.ids import PeerID, RunID
-from protocols.ports import Signer, VerifySignature
-from protocols.schema import Natural, Size
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Signer, VerifySignature
+from murmura.protocols.schema import Natural, Size
 
 GUESTS_SERVICE: Final = "guests"
 GUESTS_MAX: Final = 256

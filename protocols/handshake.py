@@ -11,10 +11,10 @@ from typing import Any, Final, TypeVar
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.replies import WIRE_VERSION, ErrorReply, Hello, Welcome
-from protocols.schema import SchemaError, decode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.replies import WIRE_VERSION, ErrorReply, Hello, Welcome
+from murmura.protocols.schema import SchemaError, decode
 
 T = TypeVar("T")
 _PROOF_CONTEXT: Final = "murmura hello"

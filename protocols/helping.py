@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.schema import SchemaError, decode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import SchemaError, decode
 
 BEGIN_SERVICE: Final = "begin"
 GONE_S: Final = 60.0

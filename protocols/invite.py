@@ -14,10 +14,10 @@ from typing import Final
 
 import msgpack
 
-from protocols.addresses import ADDRESS_BYTES_MAX, address_problem
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID, RunID, base58_decode, base58_encode
+from murmura.protocols.addresses import ADDRESS_BYTES_MAX, address_problem
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID, RunID, base58_decode, base58_encode
 
 PREFIX: Final = "murmura1"
 ADDRESSES_MAX: Final = 8

@@ -20,7 +20,7 @@ import enum
 from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
-from protocols.errors import LocalProtocolError
+from murmura.protocols.errors import LocalProtocolError
 
 
 class LifeState(enum.StrEnum):

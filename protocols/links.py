@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 RELAYED_FACTOR: Final = 2.0
 """A peer that is reached through a third one is taken to be so many times slower: its bytes take two lines, one of them shared."""

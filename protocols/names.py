@@ -6,9 +6,9 @@ from typing import Annotated, Final, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.schema import Size
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.schema import Size
 
 NAME_MAX: Final = 32
 MachineName: TypeAlias = Annotated[str, Size(0, NAME_MAX)]

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from protocols.schema import Range
+from murmura.protocols.schema import Range
 
 BUSY_S: Final = 60.0
 FREE_S: Final = 120.0

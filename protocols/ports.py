@@ -14,7 +14,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 

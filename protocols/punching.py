@@ -12,10 +12,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeVar
 
-from protocols.addresses import address_problem, host_of, is_public, port_of
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.schema import Range, SchemaError, Size, decode
+from murmura.protocols.addresses import address_problem, host_of, is_public, port_of
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Range, SchemaError, Size, decode
 
 INTRODUCE_SERVICE: Final = "introduce"
 PUNCH_SERVICE: Final = "punch"

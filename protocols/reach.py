@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeVar
 
-from protocols.addresses import is_public
-from protocols.errors import RemoteProtocolError
-from protocols.schema import Range, SchemaError, Size, decode
+from murmura.protocols.addresses import is_public
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.schema import Range, SchemaError, Size, decode
 
 REACH_SERVICE: Final = "reach"
 PORTS_MAX: Final = 4

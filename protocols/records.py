@@ -21,11 +21,11 @@ from typing import Annotated, Any, Final
 
 import msgpack
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID, RunID
-from protocols.ports import DirectoryRecord, Signer, VerifySignature
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import DirectoryRecord, Signer, VerifySignature
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 VALUE_BYTES_MAX: Final = 4096
 """A statement is a few addresses and numbers; what is larger is fetched from the peer itself."""

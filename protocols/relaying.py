@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 RELAYS_MAX: Final = 8
 """Asked at all for one peer. Members know each other's neighbours well enough that one of eight is connected to it."""

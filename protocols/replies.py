@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal, TypeAlias
 
-from protocols.ids import RunID
-from protocols.schema import Range, Size
+from murmura.protocols.ids import RunID
+from murmura.protocols.schema import Range, Size
+from murmura.protocols.version import __version__
 
-SOFTWARE_VERSION: Final = "0.1.0"
+SOFTWARE_VERSION: Final = __version__
 WIRE_VERSION: Final = 1
 
 ErrorCode: TypeAlias = Literal[

@@ -25,8 +25,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final, Generic, TypeAlias, TypeVar, assert_never
 
-from protocols.core import Tick
-from protocols.ids import PeerID
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
 
 StepT = TypeVar("StepT")
 

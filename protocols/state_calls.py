@@ -12,8 +12,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias, TypeVar
 
-from protocols.errors import RemoteProtocolError
-from protocols.schema import Natural, SchemaError, Size, decode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.schema import Natural, SchemaError, Size, decode
 
 T = TypeVar("T")
 

@@ -15,24 +15,23 @@ from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 import trio
 
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from protocols.links import IsRelayed, nobody_is_relayed
-from protocols.ports import Directory, Host, Signer, VerifySignature
-from protocols.run import RunSpec
-from swarm.calls.endpoints import Endpoint
-from swarm.mode_info import NodeOptions
-from swarm.state.part import Part
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.links import IsRelayed, nobody_is_relayed
+from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.state.part import Part
 
 if TYPE_CHECKING:
     from torch import Tensor
-    from trio_typing import TaskStatus
 
-    from protocols.frames import TensorSpec
-    from swarm.calls import Guard, Rates
-    from swarm.hosting.compute import ComputeThread
-    from swarm.resources import Resources
-    from swarm.state.checkpoint import Checkpoint
+    from murmura.protocols.frames import TensorSpec
+    from murmura.swarm.calls import Guard, Rates
+    from murmura.swarm.hosting.compute import ComputeThread
+    from murmura.swarm.resources import Resources
+    from murmura.swarm.state.checkpoint import Checkpoint
 
 
 class Life(Protocol):
@@ -173,7 +172,7 @@ class Mode(Protocol):
         ...
 
     async def run(
-        self, resources: Resources, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Take part until cancelled."""
         ...

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from protocols.ids import PeerID
-from protocols.run import RunSpec
-from swarm.units import Unit
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.swarm.units import Unit
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
-from protocols.ids import PeerID, RunID
-from protocols.ports import Directory, DirectoryRecord, Host
-from protocols.records import run_key
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Directory, DirectoryRecord, Host
+from murmura.protocols.records import run_key
 
 ANNOUNCED_S: Final = 180.0
 """How long a peer that crashed is still named to those who come in; they ask several."""

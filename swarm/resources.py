@@ -9,13 +9,13 @@ from typing import Final
 
 import trio
 
-from protocols.frames import Limits
-from protocols.ids import RunID
-from protocols.ports import Host
-from protocols.replies import Hello
-from swarm.calls import Caller, Guard, Rates
-from swarm.calls.lulls import Lulls
-from swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import RunID
+from murmura.protocols.ports import Host
+from murmura.protocols.replies import Hello
+from murmura.swarm.calls import Caller, Guard, Rates
+from murmura.swarm.calls.lulls import Lulls
+from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 
 _COMPUTE_QUEUE: Final = 64
 _CODEC_QUEUE: Final = 1024

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from protocols.earlier_names import MOVED
+from murmura.protocols.earlier_names import MOVED
 
 RELIED_ON: Final = {
     "moe.script": "experts_run",
@@ -68,7 +68,7 @@ def test_what_programs_rely_on_is_where_they_look(module: str) -> None:
 @pytest.mark.parametrize("earlier", MOVED)
 def test_a_module_is_the_same_under_its_earlier_name(earlier: str) -> None:
     assert importlib.import_module(earlier) is importlib.import_module(MOVED[earlier])
-    assert importlib.import_module(MOVED[earlier]).__name__ == MOVED[earlier]
+    assert importlib.import_module(MOVED[earlier]).__name__ == f"murmura.{MOVED[earlier]}"
 
 
 def test_an_earlier_name_is_found_before_anything_else_is_loaded() -> None:
@@ -76,7 +76,7 @@ def test_an_earlier_name_is_found_before_anything_else_is_loaded() -> None:
     shown = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     ).stdout
-    assert shown.strip() == "protocols.pipeline.view"
+    assert shown.strip() == "murmura.protocols.pipeline.view"
 
 
 def test_what_never_was_is_not_found() -> None:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import ast
+import functools
 import subprocess
 import sys
+import tomllib
 from collections.abc import Container, Iterator
 from graphlib import CycleError, TopologicalSorter
-from itertools import pairwise
+from itertools import chain, pairwise
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parent.parent
 ROOMS = ("protocols", "swarm", "moe", "node", "murmura")
@@ -68,18 +71,53 @@ NEVER = {
 PURE = ("trio", "torch", "hivemind", "libp2p", "asyncio", "socket", "numpy")
 
 
-def _imports(path: Path, modules: Container[str] = ()) -> Iterator[str]:
-    """Yield what a file imports; of `from package import name` the module of that name, if there is one among `modules`."""
-    for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+def _imported_names(path: Path) -> Iterator[tuple[str, str]]:
+    """Yield (module, name) for each `from module import name`, and (module, "") for `import module`."""
+    for node in ast.walk(_parsed(path)):
         if isinstance(node, ast.Import):
-            yield from (alias.name for alias in node.names)
+            yield from ((alias.name, "") for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module:
-            names = [f"{node.module}.{alias.name}" for alias in node.names]
-            yield from (name if name in modules else node.module for name in names)
+            yield from ((node.module, alias.name) for alias in node.names)
+
+
+def _imports(path: Path, modules: Container[str] = ()) -> Iterator[str]:
+    """Yield what a file imports, named by directory: `node.cli` for `murmura.node.cli`.
+
+    `from package import name` yields the submodule if it is among `modules`.
+    """
+    for imported, name in _imported_names(path):
+        module = imported.removeprefix("murmura.")
+        yield f"{module}.{name}" if f"{module}.{name}" in modules else module
+
+
+@functools.cache
+def _parsed(path: Path) -> ast.Module:
+    return ast.parse(path.read_text("utf-8"))
 
 
 def _modules(*rooms: str) -> list[Path]:
+    """Return the source files; `rglob` does not follow the links in `murmura/`."""
     return [path for room in rooms for path in sorted((ROOT / room).rglob("*.py"))]
+
+
+def test_no_module_imports_an_earlier_name() -> None:
+    """A user's own `moe.py` would be imported in its place."""
+    for path in _modules(*ROOMS, "benchmarks", "examples"):
+        for module, _ in _imported_names(path):
+            assert module.partition(".")[0] not in set(ROOMS) - {"murmura"}, f"{path}: {module}"
+
+
+def test_every_imported_library_is_declared_with_version_bounds() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    extras = [v for k, v in project["optional-dependencies"].items() if k not in ("dev", "deploy")]
+    declared = set()
+    for requirement in map(Requirement, chain(project["dependencies"], *extras)):
+        assert {">=", "=="} & {bound.operator for bound in requirement.specifier}, requirement
+        declared.add(requirement.name.replace("-", "_"))
+    imported = {name.partition(".")[0] for path in _modules(*ROOMS) for name in _imports(path)}
+    libraries = imported - sys.stdlib_module_names - set(ROOMS)
+    distributions = {"google": "protobuf", "sklearn": "scikit_learn"}
+    assert {distributions.get(name, name) for name in libraries} <= declared
 
 
 @pytest.mark.parametrize("room", ROOMS)
@@ -149,7 +187,7 @@ def test_nothing_that_can_run_foreign_code_is_imported() -> None:
 
 def test_no_module_calls_torch_load_or_eval() -> None:
     for path in _modules(*ROOMS, "benchmarks"):
-        for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+        for node in ast.walk(_parsed(path)):
             if not isinstance(node, ast.Call):
                 continue
             called = ast.unparse(node.func)
@@ -165,7 +203,7 @@ def test_protocols_load_without_event_loop_tensors_or_sockets() -> None:
     ]
     program = (
         "import importlib, sys\n"
-        f"for name in {names!r}: importlib.import_module(name.removesuffix('.__init__'))\n"
+        f"for name in {names!r}: importlib.import_module('murmura.' + name.removesuffix('.__init__'))\n"
         f"print(*[name for name in {PURE!r} if name in sys.modules])\n"
     )
     shown = subprocess.run(

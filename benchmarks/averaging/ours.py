@@ -14,18 +14,18 @@ import trio
 
 from benchmarks.averaging.cases import error_of, sample_of, vector_of
 from benchmarks.workers import answer_line
-from node.host.identity import Identity, verify_signature
-from node.p2pd.host import P2pdHost
-from node.p2pd.process import P2pdOptions
-from protocols.averaging.settings import AveragingSpec
-from protocols.ids import PeerID, RunID
-from protocols.replies import Hello
-from swarm.averaging.all_reduce import Averager, RoundAbortedError
-from swarm.calls import Caller, Guard
-from swarm.calls.endpoints import Endpoints
-from swarm.calls.rates import UNLIMITED
-from swarm.hosting.compute import ComputeThread, torch_threads
-from swarm.verification.verifier import Verifier
+from murmura.node.host.identity import Identity, verify_signature
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.replies import Hello
+from murmura.swarm.averaging.all_reduce import Averager, RoundAbortedError
+from murmura.swarm.calls import Caller, Guard
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.calls.rates import UNLIMITED
+from murmura.swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.verification.verifier import Verifier
 
 RUN = RunID(bytes(32))
 

@@ -23,7 +23,7 @@ from benchmarks.byzantine.cases import ROUNDS, Defence, Job, Outcome, run
 from benchmarks.byzantine.overhead import overhead
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import PROTOCOL_ATTACKS
-from node.host.limits import processor
+from murmura.node.host.limits import processor
 
 LATE: Final = ("sign_flip", "little_is_enough")
 """That begin in the middle of the run, too."""

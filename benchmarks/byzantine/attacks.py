@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 import torch
 from torch import Tensor
 
-from swarm.learner.task import Batch, Batches
+from murmura.swarm.learner.task import Batch, Batches
 
 LOUD: Final = 1000.0
 """Times the honest length, as in the paper's code (yandex-research/btard)."""

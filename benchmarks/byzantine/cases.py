@@ -12,13 +12,20 @@ from torch import Tensor
 from benchmarks.byzantine.attacks import ATTACKS, Attack, flipped
 from benchmarks.byzantine.verified import SILENT, VerifiedPeers
 from benchmarks.collective.population import Population
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, SecuritySpec, TrainingSpec
-from swarm.averaging.butterfly import part_slices
-from swarm.averaging.clipping import clipped_mean
-from swarm.hosting.errors import NonFiniteError
-from swarm.learner.learner import Learner
-from swarm.learner.task import ClassificationTask, Task, open_task
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import (
+    AdamWSpec,
+    DigitsSpec,
+    MlpSpec,
+    RunSpec,
+    SecuritySpec,
+    TrainingSpec,
+)
+from murmura.swarm.averaging.butterfly import part_slices
+from murmura.swarm.averaging.clipping import clipped_mean
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import ClassificationTask, Task, open_task
 
 PEERS: Final = 16
 LIARS: Final = 7

@@ -15,23 +15,23 @@ import torch
 from torch import Tensor
 
 from benchmarks.byzantine.attacks import Attack, flipped
-from node.host.identity import Identity, verify_signature
-from protocols.collective.settings import CollectiveSpec
-from protocols.core import Received, Send
-from protocols.ids import PeerID
-from protocols.run import RunSpec
-from protocols.verification.audit import KEPT_MAX, Audit
-from protocols.verification.events import Check, Checked, Found, MeanAgreed
-from protocols.verification.evidence import encode_evidence, examine_untrusted
-from protocols.verification.messages import Commitment, Committed, Reveal, group_digest
-from protocols.verification.words import digest, sign
-from swarm.averaging.butterfly import part_slices
-from swarm.averaging.clipping import clipped_mean
-from swarm.collective.outer import Fragments, Outer
-from swarm.collective.verified import Base, LocalSteps
-from swarm.learner.learner import Learner
-from swarm.learner.task import ClassificationTask
-from swarm.tensors.wire import bytes_of
+from murmura.node.host.identity import Identity, verify_signature
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.core import Received, Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.protocols.verification.audit import KEPT_MAX, Audit
+from murmura.protocols.verification.events import Check, Checked, Found, MeanAgreed
+from murmura.protocols.verification.evidence import encode_evidence, examine_untrusted
+from murmura.protocols.verification.messages import Commitment, Committed, Reveal, group_digest
+from murmura.protocols.verification.words import digest, sign
+from murmura.swarm.averaging.butterfly import part_slices
+from murmura.swarm.averaging.clipping import clipped_mean
+from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.collective.verified import Base, LocalSteps
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import ClassificationTask
+from murmura.swarm.tensors.wire import bytes_of
 
 ACCUSES: Final = "false_accusation"
 COMMITS_TWICE: Final = "two_commitments"

@@ -21,7 +21,7 @@ from pathlib import Path
 from benchmarks.collective.cases import OTHER_RATES, STEPS, Job, Outcome, run
 from benchmarks.collective.plots import draw
 from benchmarks.collective.report import figures
-from node.host.limits import processor
+from murmura.node.host.limits import processor
 
 
 def main() -> int:

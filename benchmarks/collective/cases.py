@@ -9,11 +9,11 @@ from typing import Any, Final, Literal
 import torch
 
 from benchmarks.collective.population import Population
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
-from swarm.data.text import read_text
-from swarm.learner.learner import Learner
-from swarm.learner.task import open_task
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
+from murmura.swarm.data.text import read_text
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
 
 SEQUENCES: Final = 16
 """Per step, over all peers; each of CONTEXT tokens."""

@@ -12,14 +12,14 @@ from dataclasses import dataclass, field
 import torch
 from torch import Tensor
 
-from protocols.collective.fragments import Schedule, cut
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import RunSpec
-from swarm.averaging.butterfly import part_slices
-from swarm.averaging.codecs import CODECS, Codec, codec_of_means
-from swarm.collective.outer import Fragments, Outer
-from swarm.learner.learner import Learner
-from swarm.learner.task import Task
+from murmura.protocols.collective.fragments import Schedule, cut
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.averaging.butterfly import part_slices
+from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means
+from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Task
 
 
 @dataclass(slots=True)

@@ -28,7 +28,7 @@ from benchmarks.gossip.liars import LIES
 from benchmarks.gossip.plots import draw
 from benchmarks.gossip.report import all_cases, with_liars
 from benchmarks.gossip.swarm import Curve
-from node.host.limits import processor
+from murmura.node.host.limits import processor
 
 
 def main() -> int:

@@ -12,12 +12,12 @@ import torch
 from benchmarks.gossip.liars import LIES, place_liars
 from benchmarks.gossip.population import Population, Training
 from benchmarks.gossip.swarm import Curve, Swarm
-from protocols.gossip.settings import GossipSpec
-from protocols.run import MlpSpec
-from swarm.data.digits import read_digits
-from swarm.data.images import read_images
-from swarm.data.partition import Kind, partition
-from swarm.data.samples import Split, standardised
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.run import MlpSpec
+from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.images import read_images
+from murmura.swarm.data.partition import Kind, partition
+from murmura.swarm.data.samples import Split, standardised
 
 PEERS: Final = 50
 ROUNDS: Final = 200

@@ -13,13 +13,13 @@ from typing import Any, Final
 
 import torch
 
-from node.demo.scenarios.gossip.plan import PEERS, STEPS, make_plan
-from node.demo.scenarios.gossip.scenario import LOOKS, Outcome, train
-from node.demo.scenarios.gossip.simulated import Course, Events, SimulatedSwarm
-from node.demo.screen import open_screen
-from node.run.file import read_run_file
-from protocols.gossip.settings import GossipSpec
-from swarm.learner.task import open_task
+from murmura.node.demo.scenarios.gossip.plan import PEERS, STEPS, make_plan
+from murmura.node.demo.scenarios.gossip.scenario import LOOKS, Outcome, train
+from murmura.node.demo.scenarios.gossip.simulated import Course, Events, SimulatedSwarm
+from murmura.node.demo.screen import open_screen
+from murmura.node.run.file import read_run_file
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.swarm.learner.task import open_task
 
 SEEDS: Final = 20
 DEVIATIONS: Final = 3.0

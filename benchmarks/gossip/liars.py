@@ -10,8 +10,8 @@ import torch
 from torch import Tensor
 
 from benchmarks.gossip.swarm import Lie, Swarm, names
-from protocols.gossip.settings import GossipSpec
-from protocols.gossip.topology import Topology
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.topology import Topology
 
 LITTLE_IS_ENOUGH_Z: Final = 1.5
 """Deviations from the honest mean, as in the experiments of Baruch et al. 2019, arXiv:1902.06156."""

@@ -9,11 +9,11 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from protocols.run import MlpSpec
-from swarm.data.samples import Samples, Split
-from swarm.gossip.table import Table
-from swarm.models.classifier import SampleShape
-from swarm.models.mlp import build
+from murmura.protocols.run import MlpSpec
+from murmura.swarm.data.samples import Samples, Split
+from murmura.swarm.gossip.table import Table
+from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.mlp import build
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,8 +15,8 @@ from typing import TypeAlias
 from torch import Tensor
 
 from benchmarks.gossip.population import Population
-from protocols.core import Blame, ContactsFound, Trained
-from protocols.gossip.events import (
+from murmura.protocols.core import Blame, ContactsFound, Trained
+from murmura.protocols.gossip.events import (
     AnswerPush,
     AskOffer,
     Averaged,
@@ -34,10 +34,10 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.gossip import Gossip
-from protocols.gossip.settings import GossipSpec
-from protocols.ids import PeerID
-from swarm.gossip.arithmetic import Moments, average_, moments
+from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.ids import PeerID
+from murmura.swarm.gossip.arithmetic import Moments, average_, moments
 
 Lie: TypeAlias = Callable[["Swarm", Tensor], Tensor]
 """What a dishonest peer sends instead of its model."""

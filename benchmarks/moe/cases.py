@@ -10,10 +10,10 @@ from typing import Final
 import torch
 
 from benchmarks.moe.trainers import Condition, Outcome, Run, Sizes
-from swarm.data.digits import read_digits
-from swarm.data.images import Images, read_images
-from swarm.data.partition import held_out_split
-from swarm.data.samples import standardised
+from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.images import Images, read_images
+from murmura.swarm.data.partition import held_out_split
+from murmura.swarm.data.samples import standardised
 
 MODELS: Final = (64, 16, 0)
 """Experts of each layer; 0 is the dense network. The slowest first."""

@@ -11,11 +11,11 @@ import torch
 from torch import Tensor
 
 from benchmarks.moe.clock import Clock
-from moe.network import Answered
-from moe.server import Expert
-from protocols.ids import PeerID
-from protocols.moe.messages import Output
-from protocols.moe.uid import ExpertUID, Grid
+from murmura.moe.network import Answered
+from murmura.moe.server import Expert
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Output
+from murmura.protocols.moe.uid import ExpertUID, Grid
 
 NOBODY = PeerID(bytes(2))
 

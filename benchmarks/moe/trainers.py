@@ -20,13 +20,13 @@ from torch import Tensor, nn
 
 from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Seen, Weather
-from moe.errors import TooFewExpertsError
-from moe.layer import RemoteMixtureOfExperts
-from moe.server import Expert, build_expert
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.run import AdamWSpec
-from swarm.data.samples import Samples, Split
-from swarm.hosting.module import HostedModule
+from murmura.moe.errors import TooFewExpertsError
+from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.moe.server import Expert, build_expert
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.data.samples import Samples, Split
+from murmura.swarm.hosting.module import HostedModule
 
 ADAM: Final = AdamWSpec(beta2=0.99, weight_decay=0.0)
 NOISE: Final = 0.2

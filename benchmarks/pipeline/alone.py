@@ -10,14 +10,14 @@ from pathlib import Path
 import torch
 
 from benchmarks.workers import answer_line
-from node.run.file import read_run_file
+from murmura.node.run.file import read_run_file
 
 
 def main(run_file: str, seconds: float) -> None:
     """Train for so long, and print the microbatches a second."""
     torch.set_num_threads(len(os.sched_getaffinity(0)))
-    from swarm.pipeline.data import load_dataset
-    from swarm.pipeline.hosted_stage import HostedStage
+    from murmura.swarm.pipeline.data import load_dataset
+    from murmura.swarm.pipeline.hosted_stage import HostedStage
 
     run = read_run_file(Path(run_file))
     stage, dataset = HostedStage(run, 0), load_dataset(run)

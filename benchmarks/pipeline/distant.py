@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.pipeline.nodes import counted_per_second, step_in
-from node.control.local import MURMURA, LocalNode
+from murmura.node.control.local import MURMURA, LocalNode
 from tests.processes.homes import PORT, ROUTERS, open_homes
 
 ROUND_TRIPS_MS: Final = (0, 50, 100, 200)

@@ -26,11 +26,11 @@ from hivemind.utils.tensor_descr import BatchTensorDescriptor
 from torch import Tensor, nn
 
 from benchmarks.workers import answer_line
-from node.run.file import read_run_file
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.models.registry import build_stage
-from swarm.pipeline.data import load_dataset
+from murmura.node.run.file import read_run_file
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.models.registry import build_stage
+from murmura.swarm.pipeline.data import load_dataset
 
 HANDLERS: Final = 2
 """Connection handlers: processes of each server."""

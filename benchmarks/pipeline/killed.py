@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.pipeline.nodes import USUAL, join, start, step_in
-from node.control.local import LocalNode
-from node.demo.scenarios.pipeline.accounts import Accounts, audit
-from node.host.limits import usage_of
-from swarm.pipeline.journal import read_journal
+from murmura.node.control.local import LocalNode
+from murmura.node.demo.scenarios.pipeline.accounts import Accounts, audit
+from murmura.node.host.limits import usage_of
+from murmura.swarm.pipeline.journal import read_journal
 
 STAGES: Final = 3
 REPLICAS: Final = 2

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from node.control.local import MURMURA, LocalNode
-from swarm.data.text import read_text
+from murmura.node.control.local import MURMURA, LocalNode
+from murmura.swarm.data.text import read_text
 
 PATTERN: Final = "{stdlib}/*.py"
 RUN: Final = """

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from benchmarks.pipeline.nodes import start, step_in, write_run
 from benchmarks.pipeline.slowed_node import SLOWER
-from node.control.local import LocalNode
+from murmura.node.control.local import LocalNode
 
 STAGES: Final = 3
 REPLICAS: Final = 2

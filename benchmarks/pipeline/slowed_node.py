@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from node.cli import main
-from swarm.pipeline.hosted_stage import HostedStage
+from murmura.node.cli import main
+from murmura.swarm.pipeline.hosted_stage import HostedStage
 
 BACKWARD: Final = 2.0
 """Times a forward."""

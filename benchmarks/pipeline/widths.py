@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.pipeline.nodes import RUN, USUAL, counted_in, counted_per_second, start, write_run
-from node.control.local import LocalNode
+from murmura.node.control.local import LocalNode
 
 MEASURED_S: Final = {256: 30.0, 512: 30.0, 1024: 45.0, 2048: 120.0}
 """By width."""

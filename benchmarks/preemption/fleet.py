@@ -10,11 +10,11 @@ from types import TracebackType
 from typing import Any, Final
 
 from benchmarks.preemption.runs import STAGES
-from node.control.local import LocalNode
-from node.errors import NodeError
-from node.host.identity import Identity
-from protocols.pipeline.view import Record
-from swarm.pipeline.journal import read_journal
+from murmura.node.control.local import LocalNode
+from murmura.node.errors import NodeError
+from murmura.node.host.identity import Identity
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.pipeline.journal import read_journal
 
 WAIT_S: Final = 120.0
 """Six nodes that start at once on a small machine mostly import torch."""

@@ -9,8 +9,8 @@ from typing import Any
 
 from safetensors.torch import load_file
 
-from node.control.local import MURMURA, LocalNode
-from node.errors import NodeError
+from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.errors import NodeError
 
 
 def live_model(node: LocalNode, path: Path) -> dict[str, Any]:

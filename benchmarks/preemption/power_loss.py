@@ -13,9 +13,9 @@ from typing import Any, Final
 from benchmarks.preemption.fleet import Fleet, names_of
 from benchmarks.preemption.models import checkpoint_model, difference, live_model
 from benchmarks.preemption.runs import STAGES, write_run
-from node.demo.scenarios.pipeline.comparison import compare
-from node.errors import NodeError
-from protocols.pipeline.view import Record
+from murmura.node.demo.scenarios.pipeline.comparison import compare
+from murmura.node.errors import NodeError
+from murmura.protocols.pipeline.view import Record
 
 LOSSES: Final = 5
 EVERY_STEPS: Final = 16

@@ -12,14 +12,14 @@ from typing import Any, Final
 import trio
 
 from benchmarks.workers import answer_line
-from node.host.identity import Identity
-from node.p2pd.host import P2pdHost
-from node.p2pd.process import P2pdOptions
-from protocols.ids import PeerID, RunID
-from protocols.ports import Stream, StreamClosedError
-from protocols.replies import Hello
-from protocols.run.public import RUN_SERVICE
-from swarm.calls import Caller
+from murmura.node.host.identity import Identity
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Stream, StreamClosedError
+from murmura.protocols.replies import Hello
+from murmura.protocols.run.public import RUN_SERVICE
+from murmura.swarm.calls import Caller
 
 TAKE: Final = "/benchmark/take/1"
 PIECE_BYTES: Final = 1 << 20
@@ -77,4 +77,4 @@ async def _take(stream: Stream) -> None:
 
 
 if __name__ == "__main__":
-    trio.run(main, Path(sys.argv[1]), int(sys.argv[2]), *sys.argv[3:])
+    trio.run(main, Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4])

@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from node.control.local import MURMURA, LocalNode
-from node.demo.scenarios.pipeline.plan import make_plan
-from node.errors import NodeError
+from murmura.node.control.local import MURMURA, LocalNode
+from murmura.node.demo.scenarios.pipeline.plan import make_plan
+from murmura.node.errors import NodeError
 from tests.patience import PATIENCE_S
 from tests.processes.homes import PORT, Homes, Router, open_homes
 

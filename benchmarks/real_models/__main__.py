@@ -21,7 +21,7 @@ from typing import Any, Final
 import click
 
 from benchmarks.workers import processor
-from swarm.hosting.threads import load_torch
+from murmura.swarm.hosting.threads import load_torch
 
 TEXT: Final = Path(__file__).resolve().parents[2] / "swarm"
 CASES: Final = ("pipeline", "collective", "adapters")
@@ -80,10 +80,14 @@ def main(
 def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0) -> dict[str, Any]:
     """Train three stages in three daemons, then the same in this process, and compare."""
     from benchmarks.real_models.nodes import planned, train, write_run
-    from node.run.file import read_run_file
-    from swarm.huggingface.network import build_whole
-    from swarm.pipeline.data import load_dataset
-    from swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
+    from murmura.node.run.file import read_run_file
+    from murmura.swarm.huggingface.network import build_whole
+    from murmura.swarm.pipeline.data import load_dataset
+    from murmura.swarm.pipeline.reference import (
+        held_out_loss,
+        parameter_difference,
+        train_reference,
+    )
 
     values = {"steps": steps, "context": CONTEXT, "batch": BATCH, "microbatches": BATCH, "evaluate_every": 0}  # fmt: skip
     run_file = write_run(folder / "run.toml", str(text), model, values, stages=STAGES)
@@ -115,9 +119,9 @@ def collective(
 ) -> dict[str, Any]:
     """Train the whole model on two nodes, which average once in the middle and once at the end."""
     from benchmarks.real_models.nodes import planned, train, write_run
-    from node.run.file import read_run_file
-    from swarm.huggingface.network import build_whole
-    from swarm.learner.task import open_task
+    from murmura.node.run.file import read_run_file
+    from murmura.swarm.huggingface.network import build_whole
+    from murmura.swarm.learner.task import open_task
 
     local = max(1, steps // 2)
     values = {"steps": steps, "context": CONTEXT, "batch": OWN_BATCH, "evaluate_every": 0, "local_steps": local, "peers_to_start": 2}  # fmt: skip

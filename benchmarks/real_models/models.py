@@ -10,15 +10,15 @@ from typing import Final
 
 from safetensors.torch import load_file, save_file
 
-from node.cli.commands.new import model_on_disk
-from swarm.huggingface.folder import (
+from murmura.node.cli.commands.new import model_on_disk
+from murmura.swarm.huggingface.folder import (
     CONFIG,
     GGUF_SUFFIX,
     read_json,
     small_files_among,
     weights_among,
 )
-from swarm.huggingface.gguf import unpack_gguf
+from murmura.swarm.huggingface.gguf import unpack_gguf
 
 _LAYER: Final = re.compile(r"\.layers\.(\d+)\.")
 

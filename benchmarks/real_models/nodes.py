@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from node.cli.commands.new import run_file_for
-from node.control.local import MURMURA, LocalNode, stop_all
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.control.local import MURMURA, LocalNode, stop_all
 
 WAIT_S: Final = 1800.0
 _ASK_EVERY_S: Final = 0.2

@@ -6,11 +6,11 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.balance import Balance
-from protocols.pipeline.messages import JoinWanted
-from protocols.pipeline.placement import MemberStatus, Staffing
-from protocols.pipeline.view import Member
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.balance import Balance
+from murmura.protocols.pipeline.messages import JoinWanted
+from murmura.protocols.pipeline.placement import MemberStatus, Staffing
+from murmura.protocols.pipeline.view import Member
 
 STEP_S: Final = 10
 """Of the run: between two, members may change their stage."""

@@ -7,16 +7,16 @@ from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from node.assembly.status import SCHEMA_VERSION, build_status
-from node.control.server import Handler, Params
-from node.errors import ControlError
-from node.host.clock import unix_s
-from node.host.logs import utc_text
-from node.services import Trains
-from protocols.bans import BAN_S
-from protocols.ids import PeerID
-from protocols.run import HuggingFaceSpec
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.status import SCHEMA_VERSION, build_status
+from murmura.node.control.server import Handler, Params
+from murmura.node.errors import ControlError
+from murmura.node.host.clock import unix_s
+from murmura.node.host.logs import utc_text
+from murmura.node.services import Trains
+from murmura.protocols.bans import BAN_S
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import HuggingFaceSpec
 
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0

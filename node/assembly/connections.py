@@ -9,17 +9,14 @@ from __future__ import annotations
 import logging
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from node.host.clock import slept_s
-from protocols.ids import PeerID
-from protocols.ports import PeerUnreachableError
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.assembly.node import Node
+from murmura.node.host.clock import slept_s
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError
 
 log = logging.getLogger(__name__)
 
@@ -46,7 +43,7 @@ class Connections:
         self._node = node
         self._replaced = 0
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Look and ping until cancelled."""
         task_status.started()
         here, asleep_s, checked_s = own_addresses(), slept_s(), trio.current_time()

@@ -21,54 +21,54 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 import trio
 
-from node.assembly import terminal
-from node.assembly.commands import command_table
-from node.assembly.connections import Connections
-from node.assembly.heartbeat import beat, watch_health
-from node.assembly.joining import Joining
-from node.assembly.names import Names
-from node.assembly.network import Network, open_network
-from node.assembly.node import Node
-from node.assembly.public import serve_public
-from node.assembly.punching import Punching
-from node.assembly.reaching import Reaching
-from node.assembly.starter import BuildServices, TrainingStarter
-from node.assembly.timekeeping import Timekeeping
-from node.assembly.training import build_services
-from node.control.server import ControlServer, listen
-from node.errors import NodeError
-from node.host import logs
-from node.host.clock import WallClock
-from node.host.config import Effective, NodeConfig
-from node.host.files import exclusive, kept_from_cleaners, write_atomically
-from node.host.identity import Identity
-from node.host.limits import (
+from murmura.node.assembly import terminal
+from murmura.node.assembly.commands import command_table
+from murmura.node.assembly.connections import Connections
+from murmura.node.assembly.heartbeat import beat, watch_health
+from murmura.node.assembly.joining import Joining
+from murmura.node.assembly.names import Names
+from murmura.node.assembly.network import Network, open_network
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.public import serve_public
+from murmura.node.assembly.punching import Punching
+from murmura.node.assembly.reaching import Reaching
+from murmura.node.assembly.starter import BuildServices, TrainingStarter
+from murmura.node.assembly.timekeeping import Timekeeping
+from murmura.node.assembly.training import build_services
+from murmura.node.control.server import ControlServer, listen
+from murmura.node.errors import NodeError
+from murmura.node.host import logs
+from murmura.node.host.clock import WallClock
+from murmura.node.host.config import Effective, NodeConfig
+from murmura.node.host.files import exclusive, kept_from_cleaners, write_atomically
+from murmura.node.host.identity import Identity
+from murmura.node.host.limits import (
     MemoryLimit,
     be_nice,
     cap_library_threads,
     process_age_s,
     raise_descriptor_limit,
 )
-from node.host.paths import Paths
-from node.host.systemd import Supervisor
-from node.life.notices import Notices, cloud_of
-from node.life.pausing import PausingService
-from node.life.state import NodeLife
-from node.p2pd.relay import Relay
-from node.run.checkpoints import Checkpoints
-from node.run.file import memory_max_bytes
-from node.run.last_run import keep_last_run
-from node.run.membership import Membership, resolve
-from node.security.banning import Banning
-from node.security.guests import Guests
-from node.security.hearing import HeardDirectory, HeardHost
-from node.services import ServiceGroup
-from protocols.ids import PeerID
-from protocols.notices import ADDRESS
-from protocols.replies import Hello
-from protocols.run import RunSpec
-from swarm.calls import Caller, Guard, Rates
-from swarm.calls.lulls import Lulls
+from murmura.node.host.paths import Paths
+from murmura.node.host.systemd import Supervisor
+from murmura.node.life.notices import Notices, cloud_of
+from murmura.node.life.pausing import PausingService
+from murmura.node.life.state import NodeLife
+from murmura.node.p2pd.relay import Relay
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.run.file import memory_max_bytes
+from murmura.node.run.last_run import keep_last_run
+from murmura.node.run.membership import Membership, resolve
+from murmura.node.security.banning import Banning
+from murmura.node.security.guests import Guests
+from murmura.node.security.hearing import HeardDirectory, HeardHost
+from murmura.node.services import ServiceGroup
+from murmura.protocols.ids import PeerID
+from murmura.protocols.notices import ADDRESS
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls import Caller, Guard, Rates
+from murmura.swarm.calls.lulls import Lulls
 
 log = logging.getLogger(__name__)
 
@@ -204,7 +204,7 @@ async def serve(
 
 async def _serve_http(node: Node, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
     # Loaded where it is wanted: 13 MB.
-    from node.assembly.http_server import open_server
+    from murmura.node.assembly.http_server import open_server
 
     async with open_server(node) as server:
         node.http = server

@@ -7,13 +7,13 @@ from typing import Final
 
 import trio
 
-from node.assembly.liveness import alive_problem
-from node.assembly.node import Node
-from node.assembly.status import one_line, unhealthy_reasons
-from node.host.files import leave_deleted_folder
-from node.host.limits import usage
-from node.host.systemd import Supervisor
-from protocols.health import Facts
+from murmura.node.assembly.liveness import alive_problem
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.status import one_line, unhealthy_reasons
+from murmura.node.host.files import leave_deleted_folder
+from murmura.node.host.limits import usage
+from murmura.node.host.systemd import Supervisor
+from murmura.protocols.health import Facts
 
 log = logging.getLogger(__name__)
 

@@ -11,28 +11,25 @@ import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from node.errors import NodeError
-from node.host.files import write_atomically
-from protocols.helping import (
+from murmura.node.assembly.node import Node
+from murmura.node.errors import NodeError
+from murmura.node.host.files import write_atomically
+from murmura.protocols.helping import (
     BEGIN_SERVICE,
     Beginning,
     BeginReply,
     BeginRequest,
     begin_reply_untrusted,
 )
-from protocols.ids import PeerID
-from protocols.run.public import STATUS_SERVICE, public_status_untrusted
-from protocols.schema import encode
-from swarm.calls import CALL_FAILURES, Answer, Incoming
-from swarm.mode import Progress
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.public import STATUS_SERVICE, public_status_untrusted
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.mode import Progress
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +55,7 @@ class Helper:
         founded = node.config.run and not membership.named and not self._begun.exists()
         self.beginning = Beginning(begun=not (membership.first or founded))
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Follow how the run goes, until cancelled."""
         node = self._node
         if node.membership.first:

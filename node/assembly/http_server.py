@@ -13,7 +13,7 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 from hypercorn.config import Config
@@ -22,19 +22,16 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState, LifespanState
 from hypercorn.utils import wrap_app
 
-from node.assembly.liveness import alive_problem, ready_problem, started_problem
-from node.assembly.node import Node
-from node.assembly.status import build_status
-from node.errors import BusyError, ConfigError, NodeError, file_error
-from node.host.clock import unix_s
-from node.host.files import write_atomically
-from node.host.http_address import HttpAddress, parse_address
-from node.http.access import Access
-from node.http.app import Shown, build_app
-from node.http.listener import BoundedListener, DeadlineStream
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.assembly.liveness import alive_problem, ready_problem, started_problem
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.status import build_status
+from murmura.node.errors import BusyError, ConfigError, NodeError, file_error
+from murmura.node.host.clock import unix_s
+from murmura.node.host.files import write_atomically
+from murmura.node.host.http_address import HttpAddress, parse_address
+from murmura.node.http.access import Access
+from murmura.node.http.app import Shown, build_app
+from murmura.node.http.listener import BoundedListener, DeadlineStream
 
 log = logging.getLogger(__name__)
 
@@ -84,7 +81,7 @@ class HttpServer:
             "connections_closed_early": self._listener.closed_early,
         }
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
         task_status.started()
         try:

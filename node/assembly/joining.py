@@ -11,38 +11,35 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import msgpack
 import trio
 
-from node.assembly.node import Dialled, Node
-from node.assembly.timekeeping import compare_clocks
-from node.errors import ConfigError, IdentityTakenError
-from node.host.clock import SET_S
-from node.p2pd.addresses import in_order_of_reach
-from node.run.membership import way_to
-from node.services import backoff_s
-from protocols.duplicate import Duplicate, Start, judge
-from protocols.errors import RemoteProtocolError
-from protocols.founding import Founding, founder_of, founding
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID
-from protocols.invite import InviteError, check_address
-from protocols.life import LifeState
-from protocols.ports import DirectoryRecord, PeerUnreachableError
-from protocols.run import UnknownRunError
-from protocols.run.public import (
+from murmura.node.assembly.node import Dialled, Node
+from murmura.node.assembly.timekeeping import compare_clocks
+from murmura.node.errors import ConfigError, IdentityTakenError
+from murmura.node.host.clock import SET_S
+from murmura.node.p2pd.addresses import in_order_of_reach
+from murmura.node.run.membership import way_to
+from murmura.node.services import backoff_s
+from murmura.protocols.duplicate import Duplicate, Start, judge
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.founding import Founding, founder_of, founding
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import InviteError, check_address
+from murmura.protocols.life import LifeState
+from murmura.protocols.ports import DirectoryRecord, PeerUnreachableError
+from murmura.protocols.run import UnknownRunError
+from murmura.protocols.run.public import (
     RUN_SERVICE,
     RunReply,
     RunRequest,
     run_reply_untrusted,
 )
-from protocols.schema import SchemaError, Size, decode, encode
-from swarm.calls import CALL_FAILURES
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.swarm.calls import CALL_FAILURES
 
 log = logging.getLogger(__name__)
 
@@ -91,7 +88,7 @@ class Joining:
         self._in_run: dict[PeerID, bool] = {}
         """Who has answered in this round of dialling -> whether it knows a record of the run."""
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Join, then keep watch until cancelled."""
         task_status.started()
         node = self._node

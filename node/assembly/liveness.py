@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from node.assembly.node import Node
-from protocols.life import LifeState
+from murmura.node.assembly.node import Node
+from murmura.protocols.life import LifeState
 
 TASK_S_MAX: Final = 180.0
 """For one task of a thread that computes. Peers wait some seconds for one; a node at nice 19 on a busy machine takes a

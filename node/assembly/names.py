@@ -5,15 +5,12 @@ They have a directory key of their own: members of earlier versions refuse a mem
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from protocols.names import name_bytes, name_untrusted
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.assembly.node import Node
+from murmura.protocols.names import name_bytes, name_untrusted
 
 LOOK_FIRST_S: Final = 5.0
 LOOK_EVERY_S: Final = 120.0
@@ -29,7 +26,7 @@ class Names:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Tell and learn, until cancelled."""
         task_status.started()
         node, pause_s = self._node, LOOK_FIRST_S

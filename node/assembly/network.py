@@ -12,20 +12,20 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from node.dht.client import DhtDirectory
-from node.host.clock import unix_s
-from node.host.config import NodeConfig
-from node.host.http_address import parse_address
-from node.host.identity import Identity, verify_signature
-from node.host.paths import Paths
-from node.p2pd.addresses import at_announced_ports, of_this_machine
-from node.p2pd.dialling import Introduce
-from node.p2pd.host import P2pdHost
-from node.p2pd.kept_ports import KeptPorts
-from node.p2pd.process import P2pdOptions
-from node.services import Service
-from protocols.ids import PeerID
-from protocols.ports import Directory, Host
+from murmura.node.dht.client import DhtDirectory
+from murmura.node.host.clock import unix_s
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.http_address import parse_address
+from murmura.node.host.identity import Identity, verify_signature
+from murmura.node.host.paths import Paths
+from murmura.node.p2pd.addresses import at_announced_ports, of_this_machine
+from murmura.node.p2pd.dialling import Introduce
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.kept_ports import KeptPorts
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.node.services import Service
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Directory, Host
 
 
 async def _nobody() -> Mapping[PeerID, str]:

@@ -9,36 +9,36 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
-from node.assembly.network import Network
-from node.assembly.pace import Pace
-from node.errors import NodeError
-from node.host.clock import ClockSkew, WallClock
-from node.host.config import NodeConfig
-from node.host.lag import LagMeter
-from node.host.limits import MemoryLimit, Usage
-from node.host.paths import Paths
-from node.life.duplicate import DuplicateWatch
-from node.life.introductions import Introductions
-from node.life.pausing import PausingService
-from node.life.state import NodeLife
-from node.p2pd.relay import Relay
-from node.run.checkpoints import Checkpoints
-from node.run.membership import Membership
-from node.security.banning import Banning
-from node.security.guests import Guests
-from node.services import ServiceGroup, Trains
-from protocols.duplicate import Start
-from protocols.health import Health
-from protocols.ids import PeerID
-from protocols.ports import Directory, Host, Signer
-from protocols.reach import Reach, Way
-from protocols.run import RunSpec
-from swarm.calls.lulls import Lulls
-from swarm.files.giving import GivenFiles
-from swarm.mode import Progress
+from murmura.node.assembly.network import Network
+from murmura.node.assembly.pace import Pace
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import ClockSkew, WallClock
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.lag import LagMeter
+from murmura.node.host.limits import MemoryLimit, Usage
+from murmura.node.host.paths import Paths
+from murmura.node.life.duplicate import DuplicateWatch
+from murmura.node.life.introductions import Introductions
+from murmura.node.life.pausing import PausingService
+from murmura.node.life.state import NodeLife
+from murmura.node.p2pd.relay import Relay
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.node.run.membership import Membership
+from murmura.node.security.banning import Banning
+from murmura.node.security.guests import Guests
+from murmura.node.services import ServiceGroup, Trains
+from murmura.protocols.duplicate import Start
+from murmura.protocols.health import Health
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Directory, Host, Signer
+from murmura.protocols.reach import Reach, Way
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls.lulls import Lulls
+from murmura.swarm.files.giving import GivenFiles
+from murmura.swarm.mode import Progress
 
 if TYPE_CHECKING:
-    from swarm.calls import Caller, Guard, Rates
+    from murmura.swarm.calls import Caller, Guard, Rates
 
 
 class ReportsStatus(Protocol):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from node.http.history import History, Point
-from swarm.mode import Progress
+from murmura.node.http.history import History, Point
+from murmura.swarm.mode import Progress
 
 POINT_EVERY_S: Final = 2.0
 """Between points of the curves at first; they thin out as the node gets older."""

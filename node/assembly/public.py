@@ -7,24 +7,24 @@ from typing import Final
 
 import trio
 
-from node.assembly.helping import answer_begin
-from node.assembly.node import Node
-from node.assembly.punching import Punching
-from node.assembly.reaching import DialBack
-from protocols.frames import Limits
-from protocols.handshake import check_hello, protocol_of
-from protocols.helping import BEGIN_SERVICE
-from protocols.ids import PeerID
-from protocols.punching import INTRODUCE_SERVICE, PUNCH_SERVICE
-from protocols.reach import REACH_SERVICE
-from protocols.replies import SOFTWARE_VERSION, ErrorReply, Hello
-from protocols.run.public import RUN_SERVICE, STATUS_SERVICE, PublicStatus, RunReply
-from protocols.schema import encode
-from swarm.calls import Answer, Incoming, Refusal
-from swarm.calls import Service as WireService
-from swarm.calls.service import AcceptHello
-from swarm.files.manifests import FILES_SERVICE
-from swarm.state.manifest import MANIFEST_BYTES_MAX
+from murmura.node.assembly.helping import answer_begin
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.punching import Punching
+from murmura.node.assembly.reaching import DialBack
+from murmura.protocols.frames import Limits
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.helping import BEGIN_SERVICE
+from murmura.protocols.ids import PeerID
+from murmura.protocols.punching import INTRODUCE_SERVICE, PUNCH_SERVICE
+from murmura.protocols.reach import REACH_SERVICE
+from murmura.protocols.replies import SOFTWARE_VERSION, ErrorReply, Hello
+from murmura.protocols.run.public import RUN_SERVICE, STATUS_SERVICE, PublicStatus, RunReply
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Incoming, Refusal
+from murmura.swarm.calls import Service as WireService
+from murmura.swarm.calls.service import AcceptHello
+from murmura.swarm.files.manifests import FILES_SERVICE
+from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 
 _SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
 """Questions of strangers are a few bytes."""

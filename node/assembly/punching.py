@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from protocols.ids import PeerID
-from protocols.ports import PeerUnreachableError
-from protocols.punching import (
+from murmura.node.assembly.node import Node
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.punching import (
     INTRODUCE_SERVICE,
     INTRODUCERS,
     PUNCH_SERVICE,
@@ -27,12 +27,9 @@ from protocols.punching import (
     punch_reply_untrusted,
     punch_request_untrusted,
 )
-from protocols.relaying import relays_between
-from protocols.schema import encode
-from swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.protocols.relaying import relays_between
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
 
 ASK_S: Final = 2.0
 """For the common peer to ask the other end and to answer: two round trips."""
@@ -59,7 +56,7 @@ class Punching:
         self._attempts = 0
         self._punched = 0
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Answer, and try again now and then, until cancelled."""
         self._node.network.introduce_by(self.introduce)
         again: dict[PeerID, tuple[float, float]] = {}
@@ -151,7 +148,10 @@ class Punching:
         return Answer(encode(PunchReply(ports=ports_of(self._node.host.addresses()))))
 
     async def _dial_back(
-        self, request: PunchRequest, *, task_status: TaskStatus[bool] = trio.TASK_STATUS_IGNORED
+        self,
+        request: PunchRequest,
+        *,
+        task_status: trio.TaskStatus[bool] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         self._dialling += 1
         try:

@@ -6,14 +6,14 @@ import logging
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from protocols.addresses import host_of, is_public
-from protocols.ids import PeerID
-from protocols.reach import (
+from murmura.node.assembly.node import Node
+from murmura.protocols.addresses import host_of, is_public
+from murmura.protocols.ids import PeerID
+from murmura.protocols.reach import (
     NO_WAY_IN,
     PORTS_MAX,
     REACH_SERVICE,
@@ -24,11 +24,8 @@ from protocols.reach import (
     reach_reply_untrusted,
     reach_request_untrusted,
 )
-from protocols.schema import encode
-from swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0
 """After the start, then at doubling intervals: best before training begins, since p2pd may have to start anew."""
@@ -56,7 +53,7 @@ class Reaching:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Ask members again and again, until cancelled."""
         task_status.started()
         pause_s = MAPPED_S if self._node.config.port_map else ASK_FIRST_S

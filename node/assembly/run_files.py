@@ -10,19 +10,25 @@ from typing import Final, cast
 
 import trio
 
-from node.assembly.node import Node
-from node.run.file import options_of
-from node.run.file_places import MODEL, text_from_members, who_gets
-from protocols.errors import RemoteProtocolError
-from protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
-from protocols.run.files import LIST_BYTES_MAX, NamedFile, digest_of, list_of, list_untrusted
-from swarm.data.errors import DataError
-from swarm.data.text import read_run_text
-from swarm.files.fetching import FileFetcher
-from swarm.hosting.compute import ComputeThread
-from swarm.huggingface.folder import files_in, small_files_among, weights_among
-from swarm.state.chunks import FetchError
-from swarm.state.files import replacing, write_all
+from murmura.node.assembly.node import Node
+from murmura.node.run.file import options_of
+from murmura.node.run.file_places import MODEL, text_from_members, who_gets
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run.files import (
+    LIST_BYTES_MAX,
+    NamedFile,
+    digest_of,
+    list_of,
+    list_untrusted,
+)
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.huggingface.folder import files_in, small_files_among, weights_among
+from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
 

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 import trio
 
-from node.assembly.node import Node
-from node.host.files import leave_deleted_folder
-from node.services import Service
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.assembly.node import Node
+from murmura.node.host.files import leave_deleted_folder
+from murmura.node.services import Service
 
 BuildServices: TypeAlias = Callable[[Node], Iterable[Service]]
 
@@ -32,7 +29,7 @@ class TrainingStarter:
         self._nursery = nursery
         self._build = build
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         node = self._node
         await node.run_known.wait()
@@ -41,10 +38,9 @@ class TrainingStarter:
         node.life.needs_state(node.run.mode, "loading torch")
         leave_deleted_folder(node.paths.state_dir)
         # In a thread: importing torch takes seconds. A node asked to leave meanwhile does not wait for it.
-        # trio-typing, which comes with libp2p, still knows the old name of the argument.
         services = await trio.to_thread.run_sync(
             lambda: list(self._build(node)),
-            abandon_on_cancel=True,  # type: ignore[call-arg]
+            abandon_on_cancel=True,
         )
         for service in services:
             self._nursery.start_soon(node.services.keep_running, service)

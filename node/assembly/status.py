@@ -12,13 +12,13 @@ from typing import Any, Final
 
 import trio
 
-from node.assembly.liveness import alive_problem
-from node.assembly.node import Node
-from node.host.limits import descriptors_open
-from node.host.logs import utc_text
-from protocols.life import LifeState
-from protocols.replies import SOFTWARE_VERSION
-from swarm.mode import Progress
+from murmura.node.assembly.liveness import alive_problem
+from murmura.node.assembly.node import Node
+from murmura.node.host.limits import descriptors_open
+from murmura.node.host.logs import utc_text
+from murmura.protocols.life import LifeState
+from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.swarm.mode import Progress
 
 SCHEMA_VERSION: Final = 1
 """Raised when a key changes its meaning or goes away; new keys do not raise it."""

@@ -12,11 +12,11 @@ from typing import Final
 
 import trio
 
-from node.assembly.node import Node
-from node.run.file_places import who_gets
-from protocols.run import HuggingFaceSpec, RunSpec, TextSpec
-from protocols.shown import duration, shown
-from swarm.mode import Progress
+from murmura.node.assembly.node import Node
+from murmura.node.run.file_places import who_gets
+from murmura.protocols.run import HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.shown import duration, shown
+from murmura.swarm.mode import Progress
 
 FIRST_S: Final = 3.0
 PAUSE_MAX_S: Final = 60.0

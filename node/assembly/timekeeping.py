@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.assembly.node import Node
-from protocols.ids import PeerID
-from protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
-from swarm.calls import CALL_FAILURES
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.assembly.node import Node
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
+from murmura.swarm.calls import CALL_FAILURES
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +51,7 @@ class Timekeeping:
         self._times_set = 0
         self._last_set_by_s: float | None = None
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Look and compare until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:

@@ -14,29 +14,27 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from node.assembly.helping import Helper, is_to_begin
-from node.assembly.node import Node
-from node.assembly.run_files import RunFiles
-from node.errors import NodeError
-from node.host.clock import unix_s
-from node.host.identity import verify_signature
-from node.modes import build_mode, info_of
-from node.run.file import check_wishes, options_of, refused_pattern
-from node.run.file_places import remember_model_folder, text_from_members, with_model_folder
-from node.run.forecast import check_fits, forecasts, room_for_activations
-from node.run.start import start_lines
-from node.security.evidence import EvidenceService
-from node.services import Service
-from protocols.run import RunSpec, ScriptExpertsSpec
-from swarm.calls.endpoints import Endpoints
-from swarm.data.errors import DataError
-from swarm.mode import ExportRefusedError, Judging, Mode, Progress, RunContext
-from swarm.mode_info import NodeOptions
+from murmura.node.assembly.helping import Helper, is_to_begin
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.run_files import RunFiles
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import unix_s
+from murmura.node.host.identity import verify_signature
+from murmura.node.modes import build_mode, info_of
+from murmura.node.run.file import check_wishes, options_of, refused_pattern
+from murmura.node.run.file_places import remember_model_folder, text_from_members, with_model_folder
+from murmura.node.run.forecast import check_fits, forecasts, room_for_activations
+from murmura.node.run.start import start_lines
+from murmura.node.security.evidence import EvidenceService
+from murmura.node.services import Service
+from murmura.protocols.run import RunSpec, ScriptExpertsSpec
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.mode import ExportRefusedError, Judging, Mode, Progress, RunContext
+from murmura.swarm.mode_info import NodeOptions
 
 if TYPE_CHECKING:
-    from trio_typing import TaskStatus
-
-    from swarm.resources import Resources
+    from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
 
@@ -139,9 +137,9 @@ class TrainingService:
             limits=mode.limits,
         )
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         # Loads torch: this module is imported before READY.
-        from swarm.resources import open_resources
+        from murmura.swarm.resources import open_resources
 
         node, mode = self._node, self._mode
         # One who joins learns only now what the run has to offer; it must not do another thing than was asked for.

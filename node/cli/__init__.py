@@ -7,6 +7,6 @@ import sys
 
 def main() -> None:
     """Entry point of `murmura`. Never returns: exits with a code of node.exit_codes."""
-    from node.cli.entry import run
+    from murmura.node.cli.entry import run
 
     sys.exit(run(sys.argv[1:]))

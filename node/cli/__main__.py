@@ -1,5 +1,5 @@
-"""`python -m node.cli` is `murmura`, for places where the script is not on the path."""
+"""Keeps `python -m node.cli` of earlier releases working; use `python -m murmura`."""
 
-from node.cli import main
+from murmura.node.cli import main
 
 main()

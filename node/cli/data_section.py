@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from node.errors import ConfigError
-from protocols.run import DocumentsSpec, TextSpec, TurnsSpec
-from protocols.schema import SchemaError, decode, encode
-from protocols.shown import shown
-from swarm.data.documents import Documents, read_documents
-from swarm.data.errors import DataError
-from swarm.data.text import read_text
+from murmura.node.errors import ConfigError
+from murmura.protocols.run import DocumentsSpec, TextSpec, TurnsSpec
+from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.shown import shown
+from murmura.swarm.data.documents import Documents, read_documents
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.text import read_text
 
 LEFT_OUT_SHOWN: Final = 20
 """Lines that still show the table on a screen; `--files` shows the rest."""

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import click
 
-from node import exit_codes
-from node.errors import ControlError, NodeError
-from protocols.shown import shown_lines
+from murmura.node import exit_codes
+from murmura.node.errors import ControlError, NodeError
+from murmura.protocols.shown import shown_lines
 
 COMMANDS: Final = {
     "run": "Train: on a text of yours (run TEXT), in a run (--run FILE, --join INVITE), or as last time.",
@@ -54,7 +54,7 @@ class LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        module = importlib.import_module(f"node.cli.commands.{cmd_name}")
+        module = importlib.import_module(f"murmura.node.cli.commands.{cmd_name}")
         command: click.Command = module.command
         return command
 

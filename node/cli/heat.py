@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from protocols.shown import shown
+from murmura.protocols.shown import shown
 
 _SHADES: Final = " ░▒▓█"
 

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import click
 
-from node.control.client import ControlClient, open_control
-from node.host.paths import Paths
+from murmura.node.control.client import ControlClient, open_control
+from murmura.node.host.paths import Paths
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -47,7 +47,7 @@ def connect(
 
 def paths_of(state_dir: str | None, runtime_dir: str | None, config_file: str | None) -> Paths:
     """Return where the node that the options name keeps its things. Raises NodeError."""
-    from node.host.config import load
+    from murmura.node.host.config import load
 
     flags = {"state_dir": state_dir, "runtime_dir": runtime_dir}
     effective = load(

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import click
 
-from node.modes import MODES
-from protocols.reach import NO_WAY_IN
-from protocols.shown import duration, shown_all
+from murmura.node.modes import MODES
+from murmura.protocols.reach import NO_WAY_IN
+from murmura.protocols.shown import duration, shown_all
 
 _NAMED_MAX: Final = 8
 _SUPERVISION: Final = ("up", "restarts", "last_error")

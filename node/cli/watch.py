@@ -22,9 +22,9 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from node.cli.render import status_lines
-from node.errors import NodeError
-from protocols.shown import duration, shown_all
+from murmura.node.cli.render import status_lines
+from murmura.node.errors import NodeError
+from murmura.protocols.shown import duration, shown_all
 
 TURN_S: Final = 1.0
 SEEN_MAX: Final = 600
@@ -226,7 +226,7 @@ def _neighbours(report: Mapping[str, Any], section: Mapping[str, Any]) -> Render
 def _experts(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
     if "table" not in section:
         return Text("no expert yet")
-    from node.cli.heat import heat_lines
+    from murmura.node.cli.heat import heat_lines
 
     alive, hosted = section.get("experts_alive"), section.get("experts_hosted")
     head = f"{_figure(alive)} of {_figure(section['experts'])} alive, {_figure(hosted)} here"

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from node.control.messages import (
+from murmura.node.control.messages import (
     LENGTH,
     RESPONSE_BYTES_MAX,
     ControlFailure,
@@ -21,9 +21,9 @@ from node.control.messages import (
     pack_request,
     response_untrusted,
 )
-from node.errors import ControlError, NodeError, NotRunningError, PermissionRefusedError
-from node.host.paths import Paths, sockets_of
-from protocols.errors import RemoteProtocolError
+from murmura.node.errors import ControlError, NodeError, NotRunningError, PermissionRefusedError
+from murmura.node.host.paths import Paths, sockets_of
+from murmura.protocols.errors import RemoteProtocolError
 
 TIMEOUT_S: Final = 5.0
 """The daemon answers from memory in milliseconds; a machine that swaps may need seconds, more means it hangs."""

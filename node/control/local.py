@@ -17,12 +17,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Protocol
 
-from node.control.client import ControlClient
-from node.errors import NodeError
-from node.host.limits import family
-from node.host.paths import Paths
+from murmura.node.control.client import ControlClient
+from murmura.node.errors import NodeError
+from murmura.node.host.limits import family
+from murmura.node.host.paths import Paths
 
-MURMURA: Final = (sys.executable, "-P", "-m", "node.cli")
+MURMURA: Final = (sys.executable, "-P", "-m", "murmura")
 """`murmura`, in whatever way this interpreter was started. -P: the current folder is not searched for modules."""
 LOOPBACK: Final = ("--listen", "/ip4/127.0.0.1/tcp/0")
 READY_S: Final = 60.0

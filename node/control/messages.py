@@ -15,9 +15,9 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.schema import SchemaError, Size, decode, encode
 
 LENGTH: Final = struct.Struct("<I")
 REQUEST_BYTES_MAX: Final = 64 * 1024

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
-from node.control.messages import (
+from murmura.node.control.messages import (
     LENGTH,
     REQUEST_BYTES_MAX,
     ControlFailure,
@@ -29,9 +29,9 @@ from node.control.messages import (
     pack_result,
     request_untrusted,
 )
-from node.errors import BusyError, ControlError, NodeError, PermissionRefusedError
-from node.host.paths import make_private_dir
-from protocols.errors import RemoteProtocolError
+from murmura.node.errors import BusyError, ControlError, NodeError, PermissionRefusedError
+from murmura.node.host.paths import make_private_dir
+from murmura.protocols.errors import RemoteProtocolError
 
 log = logging.getLogger(__name__)
 

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from node.demo.screen import Screen
-from node.errors import NodeError
+from murmura.node.demo.screen import Screen
+from murmura.node.errors import NodeError
 
 _PASSIVE: Final = {"OMP_WAIT_POLICY": "PASSIVE"}
 """Threads that wait for each other must sleep, not spin: on a machine with anything else to do, torch on two threads

@@ -16,28 +16,28 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from node import exit_codes
-from node.demo.result import Options, Result, Slow
-from node.demo.screen import Screen, open_screen
-from node.errors import NodeError
-from node.host.config import NodeConfig
-from node.host.limits import process_age_s
-from node.run.forecast import memory_free_bytes
+from murmura.node import exit_codes
+from murmura.node.demo.result import Options, Result, Slow
+from murmura.node.demo.screen import Screen, open_screen
+from murmura.node.errors import NodeError
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.limits import process_age_s
+from murmura.node.run.forecast import memory_free_bytes
 
 SCENARIOS: Final = {
-    "pipeline": "node.demo.scenarios.pipeline.scenario",
-    "gossip": "node.demo.scenarios.gossip.scenario",
-    "collective": "node.demo.scenarios.collective.scenario",
-    "moe": "node.demo.scenarios.moe.scenario",
+    "pipeline": "murmura.node.demo.scenarios.pipeline.scenario",
+    "gossip": "murmura.node.demo.scenarios.gossip.scenario",
+    "collective": "murmura.node.demo.scenarios.collective.scenario",
+    "moe": "murmura.node.demo.scenarios.moe.scenario",
 }
 """Mode -> module with `run(options, folder, screen, *, model) -> Result`."""
 MEMORY_MB: Final = {"pipeline": 2300, "gossip": 2700, "collective": 1500, "moe": 1900}
 """What the nodes of each take together: 300 MB each, most of it torch."""
-POWER_LOSS: Final = "node.demo.scenarios.pipeline.power_loss"
+POWER_LOSS: Final = "murmura.node.demo.scenarios.pipeline.power_loss"
 """Instead of the pipeline's own."""
 ATTACKED: Final = {
-    "pipeline": "node.demo.scenarios.pipeline.attacked",
-    "collective": "node.demo.scenarios.collective.attacked",
+    "pipeline": "murmura.node.demo.scenarios.pipeline.attacked",
+    "collective": "murmura.node.demo.scenarios.collective.attacked",
 }
 MODEL_FILE: Final = "murmura-demo.safetensors"
 

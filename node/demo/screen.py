@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import IO, TYPE_CHECKING, Final, Protocol
 
-from node.demo.cluster import ClusterT, View
+from murmura.node.demo.cluster import ClusterT, View
 
 if TYPE_CHECKING:
     from rich.console import Console, Group

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from node.demo.cluster import ClusterT, Snapshot
-from node.demo.watching import Watch
+from murmura.node.demo.cluster import ClusterT, Snapshot
+from murmura.node.demo.watching import Watch
 
 NODE_FLAGS: Final = ("--threads", "1", "--nice", "0")
 """A thread each: the nodes share the machine. Nice 0: here, training is what the person is waiting for."""

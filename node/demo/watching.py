@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Generic
 
-from node.control.local import ASK_S, MURMURA, LocalNode, stop_all
-from node.demo.cluster import ClusterT, Snapshot, View
-from node.demo.screen import Screen
-from node.errors import NodeError
+from murmura.node.control.local import ASK_S, MURMURA, LocalNode, stop_all
+from murmura.node.demo.cluster import ClusterT, Snapshot, View
+from murmura.node.demo.screen import Screen
+from murmura.node.errors import NodeError
 
 EVERY_S: Final = 0.25
 """Between looks. A status costs a node about a millisecond."""

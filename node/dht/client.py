@@ -13,13 +13,13 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from node.dht.health import DirectoryHealth, DirectoryState
-from node.dht.link import DhtLink, DhtProcessError, dht_process
-from node.dht.messages import (
+from murmura.node.dht.health import DirectoryHealth, DirectoryState
+from murmura.node.dht.link import DhtLink, DhtProcessError, dht_process
+from murmura.node.dht.messages import (
     AskStatistics,
     Found,
     LookUp,
@@ -32,20 +32,17 @@ from node.dht.messages import (
     Store,
     Stored,
 )
-from node.dht.record_cache import RecordCache
-from node.services import STEADY_S, backoff_s
-from protocols.ids import PeerID
-from protocols.ports import DirectoryRecord, Signer, VerifySignature
-from protocols.records import (
+from murmura.node.dht.record_cache import RecordCache
+from murmura.node.services import STEADY_S, backoff_s
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import DirectoryRecord, Signer, VerifySignature
+from murmura.protocols.records import (
     Author,
     RecordRefusedError,
     Statement,
     key_digest,
     open_record_untrusted,
 )
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
 
 log = logging.getLogger(__name__)
 
@@ -199,7 +196,7 @@ class DhtDirectory:
 
     # -- the service -------------------------------------------------------------------------------------------------
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the process, the announcements and our place in the DHT until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:

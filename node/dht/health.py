@@ -9,8 +9,8 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from node.dht.messages import Greeting, Met, Statistics
-from protocols.ids import PeerID
+from murmura.node.dht.messages import Greeting, Met, Statistics
+from murmura.protocols.ids import PeerID
 
 log = logging.getLogger(__name__)
 

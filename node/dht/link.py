@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from node.dht.messages import (
+from murmura.node.dht.messages import (
     LENGTH,
     Answer,
     Failed,
@@ -23,9 +23,9 @@ from node.dht.messages import (
     body_length_untrusted,
     pack_question,
 )
-from node.errors import NodeError
-from protocols.errors import RemoteProtocolError
-from protocols.schema import SchemaError, decode
+from murmura.node.errors import NodeError
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.schema import SchemaError, decode
 
 log = logging.getLogger(__name__)
 
@@ -147,7 +147,7 @@ def _spawn(control_fd: int, p2pd_socket: Path, runtime_dir: Path) -> subprocess.
     arguments = ["--control-fd", str(control_fd), "--p2pd", str(p2pd_socket)]
     arguments += ["--runtime-dir", str(runtime_dir)]
     return subprocess.Popen(
-        [sys.executable, "-P", "-m", "node.dht.process", *arguments],
+        [sys.executable, "-P", "-m", "murmura.node.dht.process", *arguments],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,

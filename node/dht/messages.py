@@ -15,11 +15,11 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID
-from protocols.records import RECORD_BYTES_MAX
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.records import RECORD_BYTES_MAX
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 LENGTH: Final = struct.Struct("<I")
 RECORDS_MAX: Final = 1024

@@ -6,8 +6,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from protocols.ports import DirectoryRecord
-from protocols.records import Statement, is_of_now, live_records
+from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.records import Statement, is_of_now, live_records
 
 KEYS_MAX: Final = 1024
 """A node looks up some tens of keys; beam search over a large expert grid looks up hundreds. Oldest use goes first."""

@@ -15,32 +15,32 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from node.doctor.finding import Finding
-from node.doctor.from_outside import from_outside
-from node.doctor.gpu import find_gpus
-from node.doctor.reachability import (
+from murmura.node.doctor.finding import Finding
+from murmura.node.doctor.from_outside import from_outside
+from murmura.node.doctor.gpu import find_gpus
+from murmura.node.doctor.reachability import (
     connected_addresses,
     dials,
     of_running,
     running_node,
     second_time,
 )
-from node.errors import ConfigError, NodeError, file_error
-from node.host.config import Effective, NodeConfig, flag_name
-from node.host.container import cores_available, memory_limit_bytes
-from node.host.files import write_atomically
-from node.host.http_address import parse_address
-from node.host.identity import Identity
-from node.host.limits import raise_descriptor_limit
-from node.host.paths import Paths
-from node.p2pd.addresses import check_can_listen
-from node.p2pd.process import find_p2pd
-from node.run.disk import checkpoint_bytes
-from node.run.file import check_data, check_wishes, options_of
-from node.run.forecast import check_fits, forecasts, memory_free_bytes
-from node.run.membership import Membership, resolve
-from protocols.replies import SOFTWARE_VERSION
-from protocols.run import RunSpec
+from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.host.config import Effective, NodeConfig, flag_name
+from murmura.node.host.container import cores_available, memory_limit_bytes
+from murmura.node.host.files import write_atomically
+from murmura.node.host.http_address import parse_address
+from murmura.node.host.identity import Identity
+from murmura.node.host.limits import raise_descriptor_limit
+from murmura.node.host.paths import Paths
+from murmura.node.p2pd.addresses import check_can_listen
+from murmura.node.p2pd.process import find_p2pd
+from murmura.node.run.disk import checkpoint_bytes
+from murmura.node.run.file import check_data, check_wishes, options_of
+from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
+from murmura.node.run.membership import Membership, resolve
+from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.protocols.run import RunSpec
 
 DESCRIPTORS_MIN: Final = 2048
 """768 streams of peers, as many towards p2pd, and room."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from node.doctor.finding import Finding
-from protocols.addresses import host_of, is_public
-from protocols.reach import NO_WAY_IN
+from murmura.node.doctor.finding import Finding
+from murmura.protocols.addresses import host_of, is_public
+from murmura.protocols.reach import NO_WAY_IN
 
 
 def from_outside(status: Mapping[str, Any]) -> Iterator[Finding]:

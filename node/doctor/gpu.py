@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from node.doctor.finding import Finding
+from murmura.node.doctor.finding import Finding
 
 _DRIVER: Final = Path("/proc/driver/nvidia/gpus")
 _MODEL: Final = re.compile(r"^Model:\s*(\S.*)$", re.MULTILINE)

@@ -10,13 +10,13 @@ import socket
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from node.control.client import open_control
-from node.doctor.finding import Finding
-from node.errors import NodeError
-from node.host.clock import SKEW_MAX_S
-from node.host.paths import Paths
-from node.light.ask import status_of
-from protocols.replies import SOFTWARE_VERSION
+from murmura.node.control.client import open_control
+from murmura.node.doctor.finding import Finding
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import SKEW_MAX_S
+from murmura.node.host.paths import Paths
+from murmura.node.light.ask import status_of
+from murmura.protocols.replies import SOFTWARE_VERSION
 
 PEERS_ASKED_MAX: Final = 3
 """Each may take 20 s when it does not answer; one that answers is enough."""

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.records import SKEW_S_MAX
+from murmura.protocols.ids import PeerID
+from murmura.protocols.records import SKEW_S_MAX
 
 SKEW_MAX_S: Final = SKEW_S_MAX
 """From here on peers refuse our records, or we refuse theirs. Less does no harm, and is nobody's trouble."""

@@ -19,17 +19,22 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
-from node.errors import ConfigError
-from node.host.container import cores_available
-from node.host.http_address import parse_address
-from node.host.meant import settled, written_right
-from node.host.paths import Paths, default_config_file, default_runtime_dir, default_state_dir
-from node.host.toml_file import TomlFile, read_toml_file
-from protocols.addresses import announce_problem, listen_problem
-from protocols.invite import dial_problem
-from protocols.names import MachineName, name_problem
-from protocols.pausing import hours_from_text
-from protocols.schema import Range, SchemaError, Size, decode
+from murmura.node.errors import ConfigError
+from murmura.node.host.container import cores_available
+from murmura.node.host.http_address import parse_address
+from murmura.node.host.meant import settled, written_right
+from murmura.node.host.paths import (
+    Paths,
+    default_config_file,
+    default_runtime_dir,
+    default_state_dir,
+)
+from murmura.node.host.toml_file import TomlFile, read_toml_file
+from murmura.protocols.addresses import announce_problem, listen_problem
+from murmura.protocols.invite import dial_problem
+from murmura.protocols.names import MachineName, name_problem
+from murmura.protocols.pausing import hours_from_text
+from murmura.protocols.schema import Range, SchemaError, Size, decode
 
 ENV_PREFIX: Final = "MURMURA_"
 ENV_CONFIG_FILE: Final = "MURMURA_CONFIG"

@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from node.errors import BusyError, file_error
-from node.host.toml_file import read_toml_file
+from murmura.node.errors import BusyError, file_error
+from murmura.node.host.toml_file import read_toml_file
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:

@@ -14,8 +14,8 @@ from typing import Final
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from node.errors import ConfigError, PermissionRefusedError, file_error
-from protocols.ids import PeerID
+from murmura.node.errors import ConfigError, PermissionRefusedError, file_error
+from murmura.protocols.ids import PeerID
 
 _FILE_PREFIX: Final = bytes.fromhex("08011240")
 """Protobuf: field 1 (key type) = 1, Ed25519; field 2 (data), 64 bytes."""

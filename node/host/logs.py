@@ -21,8 +21,8 @@ from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import IO, Any, Final, Literal, TypeAlias
 
-from node.host.systemd import stderr_is_journal
-from protocols.shown import shown
+from murmura.node.host.systemd import stderr_is_journal
+from murmura.protocols.shown import shown
 
 Fact: TypeAlias = str | int | float
 
@@ -124,7 +124,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         facts = "".join(f" {name}={shown(str(fact))}" for name, fact in _facts(record).items())
-        head = f"{utc_text(record.created)} {record.levelname:<7} {record.name}:"
+        head = f"{utc_text(record.created)} {record.levelname:<7} {_logger_name(record)}:"
         line = f"{head} {shown(record.getMessage())}{facts}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
 
@@ -136,7 +136,7 @@ class JsonFormatter(logging.Formatter):
         data: dict[str, Any] = {
             "time": utc_text(record.created),
             "level": record.levelname.lower(),
-            "logger": record.name,
+            "logger": _logger_name(record),
             "message": record.getMessage(),
         }
         data |= {name: fact for name, fact in _facts(record).items() if name not in data}
@@ -164,6 +164,11 @@ def utc_text(unix_s: float) -> str:
         .isoformat(timespec="milliseconds")
         .replace("+00:00", "Z")
     )
+
+
+def _logger_name(record: logging.LogRecord) -> str:
+    """Omit the package prefix: log queries match on names such as `node.assembly.training`."""
+    return record.name.removeprefix("murmura.")
 
 
 def _facts(record: logging.LogRecord) -> Mapping[str, Fact]:

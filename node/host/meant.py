@@ -10,8 +10,8 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from node.host.toml_mistakes import correction
-from protocols.schema import SchemaError
+from murmura.node.host.toml_mistakes import correction
+from murmura.protocols.schema import SchemaError
 
 T = TypeVar("T")
 _ANSWERS_MAX: Final = 100

@@ -23,8 +23,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from node.errors import ConfigError, PermissionRefusedError, file_error
-from protocols.ids import RunID
+from murmura.node.errors import ConfigError, PermissionRefusedError, file_error
+from murmura.protocols.ids import RunID
 
 APPLICATION: Final = "murmura"
 SOCKET_PATH_BYTES_MAX: Final = 107

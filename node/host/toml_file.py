@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from node.errors import ConfigError, file_error
-from node.host.toml_mistakes import correction
+from murmura.node.errors import ConfigError, file_error
+from murmura.node.host.toml_mistakes import correction
 
 _PLACE: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 _UNSEEN: Final = frozenset(

@@ -13,8 +13,8 @@ from quart import Response, request
 from quart_trio import QuartTrio
 from werkzeug.exceptions import HTTPException
 
-from node.http.access import Access, Asked
-from node.http.metrics import Metrics
+from murmura.node.http.access import Access, Asked
+from murmura.node.http.metrics import Metrics
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +55,7 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
     Args:
       cookie: the name of the one in which a browser keeps the token. Browsers share cookies between ports of one host.
     """
-    app = QuartTrio("node.http", static_folder=None)
+    app = QuartTrio("murmura.node.http", static_folder=None)
     app.config["MAX_CONTENT_LENGTH"] = 0  # nothing here takes a body
     app.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
     _guard(app, access, cookie)
@@ -127,7 +127,7 @@ def _for_machines(app: QuartTrio, shown: Shown) -> None:
 
 
 def _for_people(app: QuartTrio, shown: Shown, cookie: str) -> None:
-    folder = resources.files("node.http") / "page"
+    folder = resources.files("murmura.node.http") / "page"
 
     def static(name: str) -> Callable[[], Any]:
         body = (folder / name).read_bytes()

@@ -58,7 +58,7 @@ class DeadlineStream(trio.abc.HalfCloseableStream):
         self.socket = inner.socket
         """The server library asks it for both addresses."""
 
-    async def send_all(self, data: bytes | memoryview) -> None:
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         with trio.move_on_after(SEND_S) as scope:
             await self._inner.send_all(data)
         if scope.cancelled_caught:

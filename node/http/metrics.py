@@ -16,10 +16,10 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
-from node.modes import MODES
-from protocols.life import LifeState
-from swarm.mode_info import Metric
-from swarm.units import Unit
+from murmura.node.modes import MODES
+from murmura.protocols.life import LifeState
+from murmura.swarm.mode_info import Metric
+from murmura.swarm.units import Unit
 
 Status = Mapping[str, Any]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 ANSWERED_S: Final = 20.0
 """Two that have just met introduce themselves to each other within this time."""

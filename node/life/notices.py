@@ -9,15 +9,15 @@ from __future__ import annotations
 import http.client
 import logging
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import trio
 
-from node.host.clock import unix_s
-from node.host.config import NodeConfig
-from node.life.state import NodeLife
-from protocols.notices import (
+from murmura.node.host.clock import unix_s
+from murmura.node.host.config import NodeConfig
+from murmura.node.life.state import NodeLife
+from murmura.protocols.notices import (
     ADDRESS,
     ANSWER_BYTES_MAX,
     Cloud,
@@ -26,9 +26,6 @@ from protocols.notices import (
     Question,
     cloud_of_machine,
 )
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +85,7 @@ class Notices:
         """Questions in a row that nobody has answered."""
         self._notice: str | None = None
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Ask until the cloud has announced something, or until cancelled."""
         task_status.started()
         while self._notice is None:
@@ -131,7 +128,7 @@ class Notices:
                     self._address,
                     self._poll.question(),
                     limiter=self._asking,
-                    abandon_on_cancel=True,  # type: ignore[call-arg]
+                    abandon_on_cancel=True,
                 )
                 self._in_vain = -1  # somebody is there
                 self._notice = self._poll.answered_untrusted(status, body)

@@ -9,25 +9,22 @@ from __future__ import annotations
 import logging
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 import trio
 
-from node.errors import NodeError
-from node.host.clock import unix_s
-from node.host.config import NodeConfig
-from node.host.files import write_atomically
-from node.host.limits import cores_busy, on_battery, usage
-from node.host.logs import utc_text
-from node.life.state import NodeLife
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.pausing import Facts, Kept, Pausing, hours_from_text
-from protocols.schema import SchemaError, decode, encode
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import unix_s
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.files import write_atomically
+from murmura.node.host.limits import cores_busy, on_battery, usage
+from murmura.node.host.logs import utc_text
+from murmura.node.life.state import NodeLife
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.pausing import Facts, Kept, Pausing, hours_from_text
+from murmura.protocols.schema import SchemaError, decode, encode
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +60,7 @@ class PausingService:
         self.embedded = False
         """The process is somebody else's, so it cannot be replaced."""
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Look every few seconds, until cancelled."""
         self._look()
         task_status.started()

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import trio
 
-from protocols.life import (
+from murmura.protocols.life import (
     Drain,
     DrainAsked,
     Drained,

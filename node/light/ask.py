@@ -11,12 +11,12 @@ from contextlib import closing
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from node.errors import ConfigError, UnavailableError
-from node.p2pd.binary import find_p2pd
+from murmura.node.errors import ConfigError, UnavailableError
+from murmura.node.p2pd.binary import find_p2pd
 
 if TYPE_CHECKING:
-    from node.light import by_libp2p, rounds
-    from node.light.short_p2pd import ShortP2pd
+    from murmura.node.light import by_libp2p, rounds
+    from murmura.node.light.short_p2pd import ShortP2pd
 
 
 def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
@@ -29,13 +29,13 @@ def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
       NodeError: nobody answers there, or the address is none.
     """
     if not _has_p2pd():
-        from node.light import by_libp2p
+        from murmura.node.light import by_libp2p
 
         return by_libp2p.status_of(address, invite=invite)
     p2pd = _start_p2pd()
     try:
-        from node.light.by_p2pd import Questions
-        from node.light.question import read_invite, read_target
+        from murmura.node.light.by_p2pd import Questions
+        from murmura.node.light.question import read_invite, read_target
 
         target = read_target(address)
         shown_invite = read_invite(invite) if invite is not None else None
@@ -60,11 +60,11 @@ class Asker:
         self._addresses = tuple(addresses)
         self._rounds: rounds.Rounds | by_libp2p.Rounds
         if _has_p2pd():
-            from node.light.rounds import Rounds
+            from murmura.node.light.rounds import Rounds
 
             self._rounds = Rounds(_start_p2pd, self._addresses, invite)
         else:
-            from node.light import by_libp2p
+            from murmura.node.light import by_libp2p
 
             self._rounds = by_libp2p.Rounds(self._addresses, invite)
 
@@ -96,6 +96,6 @@ def _has_p2pd() -> bool:
 
 
 def _start_p2pd() -> ShortP2pd:
-    from node.light.short_p2pd import ShortP2pd
+    from murmura.node.light.short_p2pd import ShortP2pd
 
     return ShortP2pd(find_p2pd())

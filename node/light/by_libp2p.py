@@ -12,9 +12,9 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from node import exit_codes
-from node.errors import ConfigError, NodeError, UnavailableError
-from protocols.shown import shown
+from murmura.node import exit_codes
+from murmura.node.errors import ConfigError, NodeError, UnavailableError
+from murmura.protocols.shown import shown
 
 PEER_S: Final = 20.0
 """For starting an interpreter, importing py-libp2p (1.3 s) and one question across the world."""
@@ -33,7 +33,7 @@ def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
     """Do what `node.light.ask.status_of` does."""
     check_installed()
     # -P: nothing in the folder one happens to be in may take the place of a module.
-    command_line = [sys.executable, "-P", "-m", "node.light.client", address]
+    command_line = [sys.executable, "-P", "-m", "murmura.node.light.client", address]
     if invite is not None:
         command_line.append("--invited")
     # The invite may hold a key, which everybody on this machine could read on a command line: it goes to stdin.
@@ -58,7 +58,7 @@ class Rounds:
     def __init__(self, addresses: Sequence[str], invite: str | None) -> None:
         check_installed()
         self._child = subprocess.Popen(
-            [sys.executable, "-P", "-m", "node.light.client", "--rounds", "--", *addresses],
+            [sys.executable, "-P", "-m", "murmura.node.light.client", "--rounds", "--", *addresses],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

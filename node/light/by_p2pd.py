@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from node.errors import NodeError, UnavailableError
-from node.light.question import (
+from murmura.node.errors import NodeError, UnavailableError
+from murmura.node.light.question import (
     ANOTHER_PEER,
     DEADLINE_S,
     HUNG_UP,
@@ -27,17 +27,17 @@ from node.light.question import (
     Target,
     report,
 )
-from node.light.short_p2pd import ShortP2pd
-from node.p2pd.addresses import address_to_bytes
-from node.p2pd.control_pb2 import (
+from murmura.node.light.short_p2pd import ShortP2pd
+from murmura.node.p2pd.addresses import address_to_bytes
+from murmura.node.p2pd.control_pb2 import (
     ConnectRequest,
     DisconnectRequest,
     Request,
     Response,
     StreamOpenRequest,
 )
-from protocols.ids import PeerID
-from protocols.invite import Invite
+from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import Invite
 
 START_S: Final = 60.0
 """Until p2pd answers: 0.5 s, and many times that on a machine that is busy. One that ends instead is noticed at once."""

@@ -1,4 +1,4 @@
-"""Ask a node how it is, as a stranger: `python -P -m node.light.client MULTIADDR`.
+"""Ask a node how it is, as a stranger: `python -P -m murmura.node.light.client MULTIADDR`.
 
 Prints the public status as one JSON object, or one sentence on stderr saying why there is none. TCP, Noise and Yamux
 by py-libp2p; nothing is installed, started or left behind on this machine, and the identity used lives for this one
@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from node.light import lean_libp2p  # noqa: F401 - must come before libp2p
+from murmura.node.light import lean_libp2p  # noqa: F401 - must come before libp2p
 
 # isort: split
 from libp2p.crypto.ed25519 import create_new_key_pair
@@ -35,8 +35,8 @@ from libp2p.security.noise.transport import Transport as NoiseTransport
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux, YamuxStream
 
-from node.errors import NodeError, UnavailableError
-from node.light.question import (
+from murmura.node.errors import NodeError, UnavailableError
+from murmura.node.light.question import (
     ANOTHER_PEER,
     AT_ONCE,
     DEADLINE_S,
@@ -51,9 +51,9 @@ from node.light.question import (
     read_target,
     report,
 )
-from protocols.ids import PeerID
-from protocols.invite import Invite
-from protocols.run.public import PublicStatus
+from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import Invite
+from murmura.protocols.run.public import PublicStatus
 
 T = TypeVar("T")
 
@@ -182,7 +182,7 @@ def main(arguments: list[str]) -> int:
     logging.disable(
         logging.CRITICAL
     )  # what libp2p thinks of the peer is not for the person who asks
-    parser = argparse.ArgumentParser(prog="node.light.client")
+    parser = argparse.ArgumentParser(prog="murmura.node.light.client")
     parser.add_argument("address", metavar="MULTIADDR", nargs="+")
     parser.add_argument("--deadline-s", type=float, default=DEADLINE_S)
     parser.add_argument("--invited", action="store_true", help="an invite is on stdin")

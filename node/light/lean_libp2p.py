@@ -4,6 +4,6 @@
 node may take altogether. Without three `__init__.py` it is 0.5 s.
 """
 
-from node.host.bare_packages import make_bare
+from murmura.node.host.bare_packages import make_bare
 
 make_bare("libp2p", "libp2p.network", "libp2p.transport")

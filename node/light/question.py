@@ -9,10 +9,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from node.errors import ConfigError, UnavailableError
-from node.host.clock import unix_s
-from protocols.errors import RemoteProtocolError
-from protocols.frames import (
+from murmura.node.errors import ConfigError, UnavailableError
+from murmura.node.host.clock import unix_s
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import (
     PREFIX_BYTES,
     FrameKind,
     Limits,
@@ -20,17 +20,17 @@ from protocols.frames import (
     decode_prefix_untrusted,
     encode_frame,
 )
-from protocols.handshake import (
+from murmura.protocols.handshake import (
     decode_error_reply_untrusted,
     decode_welcome_untrusted,
     protocol_of,
     with_proof,
 )
-from protocols.ids import PeerID
-from protocols.invite import Invite, InviteError, check_address, invite_from_text
-from protocols.replies import Hello
-from protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
-from protocols.schema import encode
+from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import Invite, InviteError, check_address, invite_from_text
+from murmura.protocols.replies import Hello
+from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
+from murmura.protocols.schema import encode
 
 DEADLINE_S: Final = 10.0
 """For a whole question; a node on the other side of the world needs about 7 round trips, 2 s."""

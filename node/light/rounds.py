@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from node.errors import NodeError
-from node.light.by_p2pd import HeldBackError, Questions
-from node.light.question import AT_ONCE, read_invite, read_target
-from node.light.short_p2pd import ShortP2pd
-from protocols.ids import PeerID
+from murmura.node.errors import NodeError
+from murmura.node.light.by_p2pd import HeldBackError, Questions
+from murmura.node.light.question import AT_ONCE, read_invite, read_target
+from murmura.node.light.short_p2pd import ShortP2pd
+from murmura.protocols.ids import PeerID
 
 
 class Rounds:

@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from node.errors import NodeError, file_error
-from node.host.paths import SOCKET_PATH_BYTES_MAX
+from murmura.node.errors import NodeError, file_error
+from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX
 
 SHORT_FOLDER: Final = "/tmp"
 """Where the socket is when $TMPDIR is too long for one."""

@@ -16,9 +16,9 @@ from typing import Final
 from multiaddr import Multiaddr
 from multiaddr.exceptions import Error as MultiaddrError
 
-from node.errors import BusyError, ConfigError, NodeError
-from protocols.addresses import host_of, is_public, with_announced_ports
-from protocols.ids import PeerID
+from murmura.node.errors import BusyError, ConfigError, NodeError
+from murmura.protocols.addresses import host_of, is_public, with_announced_ports
+from murmura.protocols.ids import PeerID
 
 _UNIX_CODE: Final = b"\x90\x03"
 """400 as an unsigned varint."""

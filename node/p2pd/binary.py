@@ -6,7 +6,7 @@ import importlib.util
 import os
 from pathlib import Path
 
-from node.errors import ConfigError
+from murmura.node.errors import ConfigError
 
 
 def find_p2pd() -> Path:

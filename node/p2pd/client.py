@@ -13,15 +13,15 @@ from typing import Final, TypeVar
 import trio
 from google.protobuf.message import DecodeError, Message
 
-from node.p2pd import sockets
-from node.p2pd.addresses import (
+from murmura.node.p2pd import sockets
+from murmura.node.p2pd.addresses import (
     address_to_bytes,
     addresses_from_bytes,
     is_relayed,
     origin_of,
     unix_address_bytes,
 )
-from node.p2pd.control_pb2 import (
+from murmura.node.p2pd.control_pb2 import (
     ConnectRequest,
     DisconnectRequest,
     PubsubMessage,
@@ -32,9 +32,9 @@ from node.p2pd.control_pb2 import (
     StreamInfo,
     StreamOpenRequest,
 )
-from node.p2pd.sockets import P2pdStream, UnixStream
-from protocols.ids import PeerID
-from protocols.ports import Notice, StreamClosedError
+from murmura.node.p2pd.sockets import P2pdStream, UnixStream
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Notice, StreamClosedError
 
 MESSAGE_BYTES_MAX: Final = 4 << 20
 """A control message; the largest are lists of a thousand peers (200 kB) and published notices (1 MB in GossipSub)."""

@@ -12,11 +12,11 @@ from typing import Final, TypeAlias
 
 import trio
 
-from node.p2pd.addresses import address_to_bytes, is_relayed
-from node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError
-from protocols.ids import PeerID
-from protocols.ports import PeerUnreachableError
-from protocols.relaying import relays_between
+from murmura.node.p2pd.addresses import address_to_bytes, is_relayed
+from murmura.node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.relaying import relays_between
 
 DIRECT_S: Final = 0.3
 """Most round trips take less."""

@@ -9,8 +9,8 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.ports import Stream, StreamClosedError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Stream, StreamClosedError
 
 HOP: Final = "/libp2p/circuit/relay/0.2.0/hop"
 """Spoken by who wants to get to a peer, to the relay."""

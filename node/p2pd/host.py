@@ -18,39 +18,35 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
-from node.errors import NodeError
-from node.p2pd import sockets
-from node.p2pd.addresses import (
+from murmura.node.errors import NodeError
+from murmura.node.p2pd import sockets
+from murmura.node.p2pd.addresses import (
     can_be_dialled,
     is_relayed,
     quic_beside,
     split_peer,
     with_port_of,
 )
-from node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError
-from node.p2pd.dialling import Dialler, Introduce
-from node.p2pd.inbound import InboundStreams
-from node.p2pd.known_peers import KnownPeers
-from node.p2pd.process import P2pdOptions, P2pdProcess, P2pdStartError, running_p2pd
-from node.p2pd.pubsub import Inbox, listen_to_topic
-from node.p2pd.sockets import P2pdStream, UnixStream
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
-from protocols.ports import (
+from murmura.node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError
+from murmura.node.p2pd.dialling import Dialler, Introduce
+from murmura.node.p2pd.inbound import InboundStreams
+from murmura.node.p2pd.known_peers import KnownPeers
+from murmura.node.p2pd.process import P2pdOptions, P2pdProcess, P2pdStartError, running_p2pd
+from murmura.node.p2pd.pubsub import Inbox, listen_to_topic
+from murmura.node.p2pd.sockets import P2pdStream, UnixStream
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import (
     Notice,
     PeerUnreachableError,
     Stream,
     StreamClosedError,
     StreamHandler,
 )
-
-if TYPE_CHECKING:
-    # trio-typing (it comes with libp2p) hides trio's own annotations from mypy.
-    from trio_typing import TaskStatus
 
 log = logging.getLogger(__name__)
 
@@ -347,7 +343,9 @@ class P2pdHost:
 
     # Keeping p2pd alive.
 
-    async def _keep_running(self, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _keep_running(
+        self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         """Run p2pd for ever. A first start that fails is raised; later ones are tried again, with pauses."""
         started, pause_s = False, BACKOFF_FIRST_S
         while True:

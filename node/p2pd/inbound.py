@@ -11,10 +11,10 @@ from typing import Final
 
 import trio
 
-from node.p2pd.client import accept_stream
-from node.p2pd.sockets import UnixStream
-from protocols.ids import PeerID
-from protocols.ports import StreamClosedError, StreamHandler
+from murmura.node.p2pd.client import accept_stream
+from murmura.node.p2pd.sockets import UnixStream
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import StreamClosedError, StreamHandler
 
 log = logging.getLogger(__name__)
 

@@ -13,12 +13,12 @@ from typing import Final
 
 import msgpack
 
-from node.errors import NodeError
-from node.host.files import write_atomically
-from node.p2pd.addresses import check_can_listen, with_port_of
-from protocols.addresses import address_problem
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
+from murmura.node.errors import NodeError
+from murmura.node.host.files import write_atomically
+from murmura.node.p2pd.addresses import check_can_listen, with_port_of
+from murmura.protocols.addresses import address_problem
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
 
 log = logging.getLogger(__name__)
 

@@ -6,8 +6,8 @@ import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from node.p2pd.addresses import is_relayed
-from protocols.ids import PeerID
+from murmura.node.p2pd.addresses import is_relayed
+from murmura.protocols.ids import PeerID
 
 PEERS_MAX: Final = 512
 """As many as p2pd keeps connections to."""

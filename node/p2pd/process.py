@@ -17,12 +17,12 @@ from typing import Final
 
 import trio
 
-from node.errors import ConfigError, NodeError
-from node.host.paths import SOCKET_PATH_BYTES_MAX, make_private_dir
-from node.p2pd.addresses import check_can_listen
-from node.p2pd.binary import find_p2pd as find_p2pd
-from node.p2pd.client import ControlClient, P2pdGoneError
-from protocols.ids import PeerID
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX, make_private_dir
+from murmura.node.p2pd.addresses import check_can_listen
+from murmura.node.p2pd.binary import find_p2pd as find_p2pd
+from murmura.node.p2pd.client import ControlClient, P2pdGoneError
+from murmura.protocols.ids import PeerID
 
 log = logging.getLogger(__name__)
 

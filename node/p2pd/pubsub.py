@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError, read_notice
-from protocols.ids import PeerID
-from protocols.ports import Notice, StreamClosedError
+from murmura.node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError, read_notice
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Notice, StreamClosedError
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from node.p2pd.hop import (
+from murmura.node.p2pd.hop import (
     HOP,
     STOP,
     HopMessageError,
@@ -23,12 +23,12 @@ from node.p2pd.hop import (
     stop_connect,
     wanted_peer_untrusted,
 )
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
-from protocols.relaying import Circuits, RelayLimits, Verdict
-from swarm.calls import Guard, Rates
-from swarm.calls.rates import TokenBucket
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
+from murmura.protocols.relaying import Circuits, RelayLimits, Verdict
+from murmura.swarm.calls import Guard, Rates
+from murmura.swarm.calls.rates import TokenBucket
 
 log = logging.getLogger(__name__)
 

@@ -14,8 +14,8 @@ from typing import Final
 
 import trio
 
-from protocols.ids import PeerID
-from protocols.ports import Buffer, StreamClosedError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Buffer, StreamClosedError
 
 TURN_BYTES: Final = 1 << 20
 """Moved without letting other tasks run: 0.2 to 0.5 ms."""

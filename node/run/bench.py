@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, cast
 
-from node.errors import ConfigError, file_error
-from node.host.config import NodeConfig
-from node.host.limits import be_nice, cap_library_threads
-from node.modes import info_of
-from protocols.run import RunSpec
-from swarm.data.errors import DataError
-from swarm.hosting.errors import DeviceError
-from swarm.hosting.threads import load_torch
-from swarm.measuring import Measured, rate
+from murmura.node.errors import ConfigError, file_error
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.limits import be_nice, cap_library_threads
+from murmura.node.modes import info_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.measuring import Measured, rate
 
 _BLOCK: Final = 8 << 20
 _WRITTEN_BYTES: Final = 64 << 20

@@ -9,15 +9,15 @@ from typing import Any
 
 from torch import Tensor
 
-from node.errors import NodeError
-from node.modes import info_of
-from protocols.run import HuggingFaceSpec, RunSpec
-from swarm.data.errors import DataError
-from swarm.hosting.module import PARAMETERS
-from swarm.learner.saving import save_model
-from swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
-from swarm.state.checkpoint_tensors import load_checkpoint
-from swarm.state.export import ExportError, export_model
+from murmura.node.errors import NodeError
+from murmura.node.modes import info_of
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.learner.saving import save_model
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.state.export import ExportError, export_model
 
 
 def export_checkpoints(

@@ -18,20 +18,26 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from node.errors import LostError
-from node.host.clock import unix_s
-from node.host.config import NodeConfig
-from protocols.ids import RunID
-from swarm.state.cadence import Cadence, OwnCadence
-from swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError, delete, expired, scan
-from swarm.state.part import Part, PartFacts
+from murmura.node.errors import LostError
+from murmura.node.host.clock import unix_s
+from murmura.node.host.config import NodeConfig
+from murmura.protocols.ids import RunID
+from murmura.swarm.state.cadence import Cadence, OwnCadence
+from murmura.swarm.state.checkpoint import (
+    FOLDER,
+    Checkpoint,
+    CheckpointRefusedError,
+    delete,
+    expired,
+    scan,
+)
+from murmura.swarm.state.part import Part, PartFacts
 
 if TYPE_CHECKING:
     from torch import Tensor
-    from trio_typing import TaskStatus
 
-    from protocols.frames import TensorSpec
-    from swarm.hosting.compute import ComputeThread
+    from murmura.protocols.frames import TensorSpec
+    from murmura.swarm.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 
@@ -82,7 +88,7 @@ class Checkpoints:
 
     # --- the service ---
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Write what is offered, until cancelled."""
         if self._config.new_swarm and not self._begun and self._folder.exists():
             where = await trio.to_thread.run_sync(self.put_aside)
@@ -222,7 +228,7 @@ class Checkpoints:
         self, checkpoint: Checkpoint, expected: Mapping[str, TensorSpec] | None
     ) -> dict[str, Tensor] | None:
         """Verify and load one; None when it is refused, which is told. Use the one before then."""
-        from swarm.state.checkpoint_tensors import load_checkpoint
+        from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 
         try:
             return await trio.to_thread.run_sync(load_checkpoint, checkpoint, expected)
@@ -268,7 +274,7 @@ class Checkpoints:
         self, part: Part, version: int, tensors: Mapping[str, Tensor], facts: PartFacts
     ) -> bool:
         """Write one, and say whether it is there."""
-        from swarm.state.checkpoint_tensors import write_checkpoint
+        from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 
         began_s = trio.current_time()
         try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from swarm.state.checkpoint import FOLDER, WHOLE
+from murmura.swarm.state.checkpoint import FOLDER, WHOLE
 
 KEPT: Final = (FOLDER, WHOLE, f"{FOLDER}-given-up")
 """Folders of a run that hold checkpoints."""

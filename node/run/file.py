@@ -10,25 +10,25 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-import protocols.run
-from node.errors import ConfigError, NodeError, file_error
-from node.host.config import NodeConfig
-from node.host.container import memory_limit_bytes
-from node.host.meant import settled
-from node.host.paths import KEPT_RUN, Paths
-from node.host.toml_file import read_toml_file
-from node.modes import info_of
-from node.run.mistakes import explained
-from protocols.errors import RemoteProtocolError
-from protocols.ids import RunID
-from protocols.invite import InviteError, invite_from_text
-from protocols.run import RunSpec, TextSpec, run_from_canonical_bytes_untrusted
-from protocols.schema import SchemaError
-from swarm.data.documents import read_documents
-from swarm.data.errors import DataError
-from swarm.data.places import beside, is_within
-from swarm.data.text import DataMismatchError
-from swarm.mode_info import NodeOptions
+from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.container import memory_limit_bytes
+from murmura.node.host.meant import settled
+from murmura.node.host.paths import KEPT_RUN, Paths
+from murmura.node.host.toml_file import read_toml_file
+from murmura.node.modes import info_of
+from murmura.node.run.mistakes import explained
+from murmura.protocols import run as run_specs
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.invite import InviteError, invite_from_text
+from murmura.protocols.run import RunSpec, TextSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.schema import SchemaError
+from murmura.swarm.data.documents import read_documents
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.places import beside, is_within
+from murmura.swarm.data.text import DataMismatchError
+from murmura.swarm.mode_info import NodeOptions
 
 _MOVED: Final = {
     "pipeline.steps": "training.steps",
@@ -95,7 +95,7 @@ def _checked(
                 f"{where(old)}: {old}: is now {now}", "every key: `murmura help run-file`"
             )
     try:
-        run = settled(data, protocols.run.run_from_plain)
+        run = settled(data, run_specs.run_from_plain)
     except SchemaError as error:
         raise explained(error, data, where, folder) from error
     before = _as_read_before(run, data)

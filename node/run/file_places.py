@@ -8,10 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from node.run.file import refused_pattern
-from protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, TextSpec
-from swarm.huggingface.folder import folder_of
-from swarm.mode_info import NodeOptions
+from murmura.node.run.file import refused_pattern
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.swarm.huggingface.folder import folder_of
+from murmura.swarm.mode_info import NodeOptions
 
 log = logging.getLogger(__name__)
 

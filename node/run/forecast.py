@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from node.errors import ConfigError
-from node.host.config import NodeConfig
-from node.host.container import memory_limit_bytes
-from node.modes import info_of
-from protocols.run import RunSpec
-from swarm.mode_info import Forecast
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.container import memory_limit_bytes
+from murmura.node.modes import info_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import Forecast
 
 PROGRAM_BYTES: Final = 700 << 20
 """Of a node that trains, with torch and p2pd, before it has a model."""

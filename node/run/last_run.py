@@ -15,16 +15,16 @@ from typing import Annotated
 
 import msgpack
 
-from node.errors import NodeError
-from node.host.config import Effective, Multiaddr, NodeConfig
-from node.host.files import write_atomically
-from node.host.paths import Paths
-from node.run.membership import kept_addresses
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import RunID
-from protocols.invite import ADDRESSES_MAX, Invite, InviteError
-from protocols.schema import SchemaError, Size, decode, encode
+from murmura.node.errors import NodeError
+from murmura.node.host.config import Effective, Multiaddr, NodeConfig
+from murmura.node.host.files import write_atomically
+from murmura.node.host.paths import Paths
+from murmura.node.run.membership import kept_addresses
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import RunID
+from murmura.protocols.invite import ADDRESSES_MAX, Invite, InviteError
+from murmura.protocols.schema import SchemaError, Size, decode, encode
 
 log = logging.getLogger(__name__)
 

@@ -16,18 +16,18 @@ from typing import Final
 
 import msgpack
 
-from node.errors import ConfigError, NodeError
-from node.host.config import NodeConfig
-from node.host.files import write_atomically
-from node.host.paths import Paths, make_private_dir
-from node.modes import info_of
-from node.run.file import doubts, known_here, read_run_file
-from node.run.file_places import with_model_folder
-from protocols.addresses import is_public
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID, RunID
-from protocols.invite import (
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.files import write_atomically
+from murmura.node.host.paths import Paths, make_private_dir
+from murmura.node.modes import info_of
+from murmura.node.run.file import doubts, known_here, read_run_file
+from murmura.node.run.file_places import with_model_folder
+from murmura.protocols.addresses import is_public
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.invite import (
     ADDRESSES_MAX,
     RUN_KEY_BYTES,
     Invite,
@@ -35,7 +35,7 @@ from protocols.invite import (
     check_address,
     invite_from_text,
 )
-from protocols.run import RunSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 
 log = logging.getLogger(__name__)
 

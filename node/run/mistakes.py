@@ -9,15 +9,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from node.errors import ConfigError
-from node.host.meant import value_at, written_right
-from protocols.run import DocumentsSpec, RunSpec, TextSpec
-from protocols.run.tables import TABLES
-from protocols.schema import SchemaError, decode
-from swarm.data.documents import read_documents
-from swarm.data.errors import DataError
-from swarm.data.places import beside
-from swarm.data.text import read_text
+from murmura.node.errors import ConfigError
+from murmura.node.host.meant import value_at, written_right
+from murmura.protocols.run import DocumentsSpec, RunSpec, TextSpec
+from murmura.protocols.run.tables import TABLES
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.data.documents import read_documents
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.places import beside
+from murmura.swarm.data.text import read_text
 
 _EVERY_KEY: Final = "every key: `murmura help run-file`"
 _MISSING: Final = "is required but missing"

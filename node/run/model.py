@@ -7,15 +7,15 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from node.errors import ConfigError
-from node.modes import MODES
-from swarm.data.errors import DataError
-from swarm.models.registry import UnknownModelError
-from swarm.state.export import ExportError, load_model, read_export
-from swarm.state.text_model import TextModel
+from murmura.node.errors import ConfigError
+from murmura.node.modes import MODES
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.models.registry import UnknownModelError
+from murmura.swarm.state.export import ExportError, load_model, read_export
+from murmura.swarm.state.text_model import TextModel
 
 if TYPE_CHECKING:
-    from swarm.huggingface.text_model import TokenTextModel
+    from murmura.swarm.huggingface.text_model import TokenTextModel
 
 
 def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
@@ -54,7 +54,7 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
 
 
 def _open_folder(folder: Path) -> TokenTextModel:
-    from swarm.huggingface.text_model import open_folder
+    from murmura.swarm.huggingface.text_model import open_folder
 
     try:
         return open_folder(folder)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from protocols.shown import shown
+from murmura.protocols.shown import shown
 
 FLOPS_PER_CORE: Final = 2e10
 """What training gets out of a core of a usual machine, in float32; measured from 1.2e10 to 6e10."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from node.run.new import FLOPS_PER_CORE, HOURS, PASSES, head_of, toml
-from protocols.run import HuggingFaceSpec
-from protocols.shown import duration
+from murmura.node.run.new import FLOPS_PER_CORE, HOURS, PASSES, head_of, toml
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.shown import duration
 
 TUNING_PASSES: Final = 3
 """Over the text, for a model that can write already: after that it learns the text by heart."""

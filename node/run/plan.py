@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from node.modes import MODES, info_of
-from node.run.forecast import PROGRAM_BYTES
-from protocols.run import RunSpec, run_from_plain
-from protocols.schema import SchemaError, encode
-from swarm.mode_info import StepLoad
+from murmura.node.modes import MODES, info_of
+from murmura.node.run.forecast import PROGRAM_BYTES
+from murmura.protocols.run import RunSpec, run_from_plain
+from murmura.protocols.schema import SchemaError, encode
+from murmura.swarm.mode_info import StepLoad
 
 _MICROBATCHES_MAX: Final = 16
 _ABOUT: Final = 0.9

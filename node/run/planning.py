@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from node.errors import ConfigError
-from node.host.config import NodeConfig
-from node.host.limits import cap_library_threads
-from node.modes import info_of
-from node.run.bench import measure_mode
-from node.run.plan import Plan, in_other_modes, plan
-from protocols.run import RunSpec
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.limits import cap_library_threads
+from murmura.node.modes import info_of
+from murmura.node.run.bench import measure_mode
+from murmura.node.run.plan import Plan, in_other_modes, plan
+from murmura.protocols.run import RunSpec
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,12 +8,12 @@ from typing import Any
 
 import msgpack
 
-from node.errors import ConfigError
-from node.modes import info_of
-from protocols.errors import RemoteProtocolError
-from protocols.ids import RunID
-from protocols.run import RunSpec, run_from_canonical_bytes_untrusted
-from swarm.state.start import StartMissingError, checkpoints_for, whole_here
+from murmura.node.errors import ConfigError
+from murmura.node.modes import info_of
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
+from murmura.swarm.state.start import StartMissingError, checkpoints_for, whole_here
 
 
 def start_lines(run: RunSpec, runs: Path) -> list[str]:

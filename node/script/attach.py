@@ -25,16 +25,16 @@ from typing import Any, Final
 import torch
 import trio
 
-from node.errors import ConfigError, NodeError, UnavailableError
-from node.script.attachable import innermost, trained_by
-from node.script.join import Swarm, join
-from node.script.optimizer import MODES, ScriptMode, Strategy, attached_run
-from node.script.progress import ProgressLine
-from protocols.ids import RunID
-from protocols.run import RunSpec, ScriptModelSpec
-from swarm.learner.attached import AttachedLearner
-from swarm.learner.script import NetworkEndedError, ScriptThread
-from swarm.mode import Mode, RunContext
+from murmura.node.errors import ConfigError, NodeError, UnavailableError
+from murmura.node.script.attachable import innermost, trained_by
+from murmura.node.script.join import Swarm, join
+from murmura.node.script.optimizer import MODES, ScriptMode, Strategy, attached_run
+from murmura.node.script.progress import ProgressLine
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec, ScriptModelSpec
+from murmura.swarm.learner.attached import AttachedLearner
+from murmura.swarm.learner.script import NetworkEndedError, ScriptThread
+from murmura.swarm.mode import Mode, RunContext
 
 log = logging.getLogger(__name__)
 

@@ -7,19 +7,19 @@ from typing import Any, Final
 
 import torch
 
-from node.errors import ConfigError
-from node.script.optimizer import MODES
-from protocols.run import RunSpec, ScriptModelSpec
-from swarm.hosting.torch_state import closure_problem, name_of
-from swarm.learner.attached import AttachedLearner
-from swarm.learner.identity import (
+from murmura.node.errors import ConfigError
+from murmura.node.script.optimizer import MODES
+from murmura.protocols.run import RunSpec, ScriptModelSpec
+from murmura.swarm.hosting.torch_state import closure_problem, name_of
+from murmura.swarm.learner.attached import AttachedLearner
+from murmura.swarm.learner.identity import (
     Named,
     attached_spec,
     difference,
     running_statistics,
     trained_and_frozen,
 )
-from swarm.learner.script import model_spec, named_parameters
+from murmura.swarm.learner.script import model_spec, named_parameters
 
 _SHARDED: Final = {
     "FullyShardedDataParallel": "FSDP",

@@ -14,8 +14,8 @@ from typing import Final, Literal
 import torch
 from torch import nn
 
-from moe import layer as moe_layer
-from moe.script import (
+from murmura.moe import layer as moe_layer
+from murmura.moe.script import (
     Hosting,
     MakeTorchOptimizer,
     ScriptExperts,
@@ -24,10 +24,10 @@ from moe.script import (
     grid_of,
     uid_of,
 )
-from node.errors import ConfigError, NodeError
-from node.script.join import Swarm
-from protocols.moe.uid import Grid
-from protocols.run import RunSpec, ScriptExpertsSpec
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.script.join import Swarm
+from murmura.protocols.moe.uid import Grid
+from murmura.protocols.run import RunSpec, ScriptExpertsSpec
 
 WAIT_S: Final = 60.0
 _LOOK_S: Final = 0.1

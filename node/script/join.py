@@ -21,16 +21,16 @@ from typing import Any, Final, TypeVar
 
 import trio
 
-from node.assembly.daemon import Startup, prepared, serve, what_a_person_can_fix
-from node.assembly.node import Node
-from node.assembly.status import build_status
-from node.assembly.training import TrainingService, context_of
-from node.errors import NodeError
-from node.host.clock import unix_s
-from node.host.config import load
-from node.services import Service
-from protocols.run import RunSpec
-from swarm.mode import Mode, RunContext
+from murmura.node.assembly.daemon import Startup, prepared, serve, what_a_person_can_fix
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.status import build_status
+from murmura.node.assembly.training import TrainingService, context_of
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import unix_s
+from murmura.node.host.config import load
+from murmura.node.services import Service
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode import Mode, RunContext
 
 START_S: Final = 60.0
 """For p2pd and the directory; peers are looked for afterwards."""

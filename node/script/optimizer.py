@@ -15,15 +15,15 @@ from typing import Any, Final, Protocol, TypeAlias
 
 import torch
 
-from node.errors import ConfigError, NodeError
-from node.script.join import Swarm
-from protocols.collective.settings import CollectiveSpec
-from protocols.gossip.settings import GossipSpec
-from protocols.run import RunSpec, ScriptDataSpec, ScriptModelSpec, SgdSpec, TrainingSpec
-from swarm.collective.script import ScriptCollectiveMode
-from swarm.gossip.script import ScriptGossipMode
-from swarm.hosting.torch_state import closure_problem, name_of
-from swarm.learner.script import (
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.script.join import Swarm
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.run import RunSpec, ScriptDataSpec, ScriptModelSpec, SgdSpec, TrainingSpec
+from murmura.swarm.collective.script import ScriptCollectiveMode
+from murmura.swarm.gossip.script import ScriptGossipMode
+from murmura.swarm.hosting.torch_state import closure_problem, name_of
+from murmura.swarm.learner.script import (
     WITHOUT_END,
     Company,
     NetworkEndedError,
@@ -33,7 +33,7 @@ from swarm.learner.script import (
     model_spec,
     named_parameters,
 )
-from swarm.mode import Mode, RunContext
+from murmura.swarm.mode import Mode, RunContext
 
 Strategy: TypeAlias = GossipSpec | CollectiveSpec
 

@@ -6,7 +6,7 @@ import sys
 import time
 from typing import Final
 
-from swarm.learner.script import Company
+from murmura.swarm.learner.script import Company
 
 _EVERY_S: Final = 60.0
 """Between two lines while nobody comes or goes."""

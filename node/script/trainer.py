@@ -17,14 +17,14 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final
 
-from node.errors import BusyError, NodeError
-from node.host.files import exclusive
-from node.host.paths import default_state_dir
-from node.script.attach import Attachment, attach
-from node.script.join import Swarm
+from murmura.node.errors import BusyError, NodeError
+from murmura.node.host.files import exclusive
+from murmura.node.host.paths import default_state_dir
+from murmura.node.script.attach import Attachment, attach
+from murmura.node.script.join import Swarm
 
 if TYPE_CHECKING:
-    from node.script.optimizer import Strategy
+    from murmura.node.script.optimizer import Strategy
 
 try:
     _Base: Any = importlib.import_module("transformers").TrainerCallback

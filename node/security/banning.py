@@ -5,21 +5,18 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import msgpack
 import trio
 
-from node.host.files import write_atomically
-from protocols.bans import BAN_S, BANS_MAX, REASON_MAX, Ban, Bans
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID
-from protocols.ports import Host
-from protocols.schema import SchemaError, Size, decode, encode
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.host.files import write_atomically
+from murmura.protocols.bans import BAN_S, BANS_MAX, REASON_MAX, Ban, Bans
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Host
+from murmura.protocols.schema import SchemaError, Size, decode, encode
 
 log = logging.getLogger(__name__)
 
@@ -77,7 +74,7 @@ class Banning:
         write_atomically(self._path, bytes(msgpack.packb(encode(self._bans.live(now_s)))))
         return True
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Hang up on banned peers until cancelled."""
         task_status.started()
         while True:

@@ -8,25 +8,22 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import trio
 
-from node.errors import NodeError
-from node.host.identity import verify_signature
-from node.security.banning import Banning
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits
-from protocols.ids import PeerID, RunID
-from protocols.ports import Host
-from protocols.records import run_key as key_of_run
-from protocols.schema import SchemaError, Size, decode, encode
-from protocols.verification.evidence import EVIDENCE_BYTES_MAX, Proven, examine_untrusted
-from swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Rates
-from swarm.calls.endpoints import Endpoint, Endpoints
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.errors import NodeError
+from murmura.node.host.identity import verify_signature
+from murmura.node.security.banning import Banning
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Host
+from murmura.protocols.records import run_key as key_of_run
+from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.verification.evidence import EVIDENCE_BYTES_MAX, Proven, examine_untrusted
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Rates
+from murmura.swarm.calls.endpoints import Endpoint, Endpoints
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +92,7 @@ class EvidenceService:
             except trio.WouldBlock:
                 log.warning("evidence is not published: too much of it waits")
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Hear, answer and ask until cancelled."""
         await self._endpoints.open({EVIDENCE_SERVICE: Endpoint(self._answer)})
         async with trio.open_nursery() as nursery:

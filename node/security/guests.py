@@ -5,27 +5,24 @@ from __future__ import annotations
 import logging
 import math
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 import trio
 
-from node.errors import ControlError
-from node.host.files import write_atomically
-from node.host.identity import verify_signature
-from node.run.membership import Membership
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits, unpack_untrusted
-from protocols.guests import GUESTS_MAX, GUESTS_SERVICE, GuestList, Introduction, new_list
-from protocols.ids import PeerID
-from protocols.ports import Host, Signer
-from protocols.replies import Hello
-from protocols.schema import SchemaError, decode, encode
-from swarm.calls import CALL_FAILURES, Answer, Caller, Guard, Incoming, Rates
-from swarm.calls.endpoints import Endpoint, Endpoints
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.node.errors import ControlError
+from murmura.node.host.files import write_atomically
+from murmura.node.host.identity import verify_signature
+from murmura.node.run.membership import Membership
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits, unpack_untrusted
+from murmura.protocols.guests import GUESTS_MAX, GUESTS_SERVICE, GuestList, Introduction, new_list
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Host, Signer
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Guard, Incoming, Rates
+from murmura.swarm.calls.endpoints import Endpoint, Endpoints
 
 log = logging.getLogger(__name__)
 
@@ -119,7 +116,7 @@ class Guests:
 
     # --- the service ---
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Hand the list on, and take newer ones, until cancelled."""
         await self._endpoints.open({GUESTS_SERVICE: Endpoint(self._answer)})
         async with trio.open_nursery() as nursery:

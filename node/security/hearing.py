@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.ports import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import (
     Directory,
     DirectoryRecord,
     Host,

@@ -6,7 +6,7 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
-from protocols.averaging.messages import Begin, Promise, Result
+from murmura.protocols.averaging.messages import Begin, Promise, Result
 
 
 def what_to_begin(

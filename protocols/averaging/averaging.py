@@ -22,9 +22,9 @@ import statistics
 from dataclasses import dataclass, field
 from typing import Final, assert_never
 
-from protocols.averaging.accounts import Account
-from protocols.averaging.contacts import Contacts, rank
-from protocols.averaging.events import (
+from murmura.protocols.averaging.accounts import Account
+from murmura.protocols.averaging.contacts import Contacts, rank
+from murmura.protocols.averaging.events import (
     AveragingEvent,
     ExchangeFailed,
     ForgetRound,
@@ -35,8 +35,8 @@ from protocols.averaging.events import (
     RoundFinished,
     RoundWanted,
 )
-from protocols.averaging.meeting import Meetings
-from protocols.averaging.messages import (
+from murmura.protocols.averaging.meeting import Meetings
+from murmura.protocols.averaging.messages import (
     Agree,
     Alone,
     Begin,
@@ -55,12 +55,20 @@ from protocols.averaging.messages import (
     Trouble,
     round_id_of,
 )
-from protocols.averaging.quarrels import Quarrels
-from protocols.averaging.round import Effects, Round
-from protocols.averaging.settings import AveragingSpec
-from protocols.core import Blame, ContactsFound, LookForContacts, PeerDown, Received, Send, Tick
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
+from murmura.protocols.averaging.quarrels import Quarrels
+from murmura.protocols.averaging.round import Effects, Round
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.core import (
+    Blame,
+    ContactsFound,
+    LookForContacts,
+    PeerDown,
+    Received,
+    Send,
+    Tick,
+)
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
 
 _ENDED_MAX: Final = 2
 """Rounds of one key that others may still ask about; the oldest is forgotten when another one ends."""

@@ -13,9 +13,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias
 
-from protocols.averaging.messages import Attempt, Digest, MemberIndex
-from protocols.errors import RemoteProtocolError
-from protocols.schema import Range, SchemaError, decode, encode
+from murmura.protocols.averaging.messages import Attempt, Digest, MemberIndex
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.schema import Range, SchemaError, decode, encode
 
 ChunkIndex = Annotated[int, Range(0, 1 << 20)]
 

@@ -12,7 +12,7 @@ import math
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 PEERS_PER_PLACE: Final = 64
 """Peers that meet at one place: each costs it a stream. More of them meet at several places."""

@@ -9,9 +9,17 @@ import math
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from protocols.averaging.messages import Member
-from protocols.core import Blame, ContactsFound, LookForContacts, PeerDown, Received, Send, Tick
-from protocols.ids import PeerID
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.core import (
+    Blame,
+    ContactsFound,
+    LookForContacts,
+    PeerDown,
+    Received,
+    Send,
+    Tick,
+)
+from murmura.protocols.ids import PeerID
 
 # --- events ---
 

@@ -19,8 +19,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from protocols.averaging.contacts import Contacts, draw_groups
-from protocols.averaging.messages import (
+from murmura.protocols.averaging.contacts import Contacts, draw_groups
+from murmura.protocols.averaging.messages import (
     Alone,
     Begin,
     Come,
@@ -31,9 +31,9 @@ from protocols.averaging.messages import (
     Noted,
     round_id_of,
 )
-from protocols.averaging.settings import AveragingSpec
-from protocols.core import Send
-from protocols.ids import PeerID
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.core import Send
+from murmura.protocols.ids import PeerID
 
 MEETINGS_MAX: Final = 64
 """At one place at a time. Keys and versions are named by others, so it must be bounded."""

@@ -27,9 +27,9 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 MEMBERS_MAX: Final = 65
 ATTEMPT_MAX: Final = 10_000

@@ -37,19 +37,19 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias, assert_never
 
-from protocols.averaging.attempts import (
+from murmura.protocols.averaging.attempts import (
     can_be,
     is_sound,
     two_faced,
     well_formed,
     what_to_begin,
 )
-from protocols.averaging.events import (
+from murmura.protocols.averaging.events import (
     AveragingEffect,
     FetchMean,
     StartExchange,
 )
-from protocols.averaging.messages import (
+from murmura.protocols.averaging.messages import (
     ATTEMPT_MAX,
     Agree,
     Begin,
@@ -63,10 +63,10 @@ from protocols.averaging.messages import (
     RoundMessage,
     Trouble,
 )
-from protocols.averaging.settings import AveragingSpec
-from protocols.core import Blame, Send
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.core import Blame, Send
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
 
 Effects: TypeAlias = list[AveragingEffect]
 _ATTEMPTS_OF_TIME: Final = 3

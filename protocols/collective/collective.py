@@ -34,7 +34,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Final, assert_never
 
-from protocols.collective.events import (
+from murmura.protocols.collective.events import (
     ANSWER_TO,
     AdoptState,
     ApplyMean,
@@ -61,14 +61,14 @@ from protocols.collective.events import (
     TakeOuter,
     TrainStep,
 )
-from protocols.collective.fragments import Schedule
-from protocols.collective.joining import Calls
-from protocols.collective.messages import Leaving, Overtaken, PeerStatus, RoundBegins
-from protocols.collective.progress import PeerProgress
-from protocols.collective.rounds import Fragment
-from protocols.collective.settings import CollectiveSpec
-from protocols.collective.stopping import Stopping
-from protocols.core import (
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.joining import Calls
+from murmura.protocols.collective.messages import Leaving, Overtaken, PeerStatus, RoundBegins
+from murmura.protocols.collective.progress import PeerProgress
+from murmura.protocols.collective.rounds import Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.stopping import Stopping
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -79,8 +79,8 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
 
 BROKEN_MAX: Final = 3
 """Steps in a row whose gradient is not finite; then the outer parameters are better than ours."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from protocols.collective.messages import PeerStatus
-from protocols.core import (
+from murmura.protocols.collective.messages import PeerStatus
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -17,7 +17,7 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 # --- events ---
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from protocols.collective.fragments import Schedule
-from protocols.collective.rounds import Fragment
-from protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.rounds import Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
 
 
 class Calls:

@@ -16,9 +16,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias
 
-from protocols.collective.settings import FRAGMENTS_MAX
-from protocols.errors import RemoteProtocolError
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.collective.settings import FRAGMENTS_MAX
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 Line = Annotated[bytes, Size(16, 16)]

@@ -19,16 +19,16 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from protocols.collective.events import (
+from murmura.protocols.collective.events import (
     AskStatus,
     CollectiveEffect,
     FetchState,
     StateFailed,
     StateFetched,
 )
-from protocols.collective.messages import FragmentStatus, PeerStatus
-from protocols.collective.verdicts import Verdict, judge, step_of
-from protocols.ids import PeerID
+from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
+from murmura.protocols.collective.verdicts import Verdict, judge, step_of
+from murmura.protocols.ids import PeerID
 
 ASKED_MAX: Final = 5
 KNOWN_MIN: Final = 3

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from protocols.collective.messages import HISTORY_MAX, FragmentStatus
-from protocols.ids import PeerID
+from murmura.protocols.collective.messages import HISTORY_MAX, FragmentStatus
+from murmura.protocols.ids import PeerID
 
 FIRST_LINE: Final = hashlib.blake2b(b"murmura outer state", digest_size=16).digest()
 """Of the parameters that the run begins with."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Literal
 
-from protocols.averaging.settings import AveragingSpec
-from protocols.run import RunSpec, ScriptDataSpec
-from protocols.run.learning import check_learns
-from protocols.schema import Fraction, Range, SchemaError
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.run import RunSpec, ScriptDataSpec
+from murmura.protocols.run.learning import check_learns
+from murmura.protocols.schema import Fraction, Range, SchemaError
 
 FRAGMENTS_MAX: Final = 256
 VERIFIED_STEPS_MAX: Final = 10

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 GONE_S: Final = 60.0
 """Who left is named by the directory a little longer."""

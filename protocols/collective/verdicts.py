@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from protocols.collective.messages import FragmentStatus, PeerStatus
-from protocols.ids import PeerID
+from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
+from murmura.protocols.ids import PeerID
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -21,8 +21,8 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.gossip.messages import ModelOffer, Push, PushAnswer
-from protocols.ids import PeerID
+from murmura.protocols.gossip.messages import ModelOffer, Push, PushAnswer
+from murmura.protocols.ids import PeerID
 
 # --- events ---
 

@@ -28,7 +28,7 @@ import random
 from collections.abc import Sequence
 from typing import Final, TypeAlias, assert_never
 
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -40,8 +40,8 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.errors import LocalProtocolError
-from protocols.gossip.events import (
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.gossip.events import (
     AnswerPush,
     Averaged,
     AverageModels,
@@ -61,14 +61,14 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.inbox import Inbox
-from protocols.gossip.messages import Leaving, PushAnswer, Verdict
-from protocols.gossip.neighbourhood import Neighbourhood
-from protocols.gossip.newcomer import Newcomer
-from protocols.gossip.pushes import ModelLayout, PeerStatus, Pushes
-from protocols.gossip.settings import GossipSpec
-from protocols.gossip.topology import Topology
-from protocols.ids import PeerID
+from murmura.protocols.gossip.inbox import Inbox
+from murmura.protocols.gossip.messages import Leaving, PushAnswer, Verdict
+from murmura.protocols.gossip.neighbourhood import Neighbourhood
+from murmura.protocols.gossip.newcomer import Newcomer
+from murmura.protocols.gossip.pushes import ModelLayout, PeerStatus, Pushes
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.topology import Topology
+from murmura.protocols.ids import PeerID
 
 ROLLBACKS_MAX: Final = 3
 """In a row; then a neighbour's model is wanted, since our last good one leads nowhere."""

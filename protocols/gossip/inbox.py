@@ -9,8 +9,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.gossip.messages import Push, Verdict
-from protocols.ids import PeerID
+from murmura.protocols.gossip.messages import Push, Verdict
+from murmura.protocols.ids import PeerID
 
 REPLACED_MAX: Final = 16
 """Models of one sender and part that are looked at between two batches of ours. A peer sixteen times faster than we is

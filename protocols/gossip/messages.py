@@ -16,9 +16,9 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 Digest = Annotated[bytes, Size(32, 32)]
 PARTS_MAX: Final = 100

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.gossip.topology import PEERS_MAX, Topology
-from protocols.ids import PeerID
+from murmura.protocols.gossip.topology import PEERS_MAX, Topology
+from murmura.protocols.ids import PeerID
 
 FAILURES_MAX: Final = 2
 OUT_S: Final = 30.0

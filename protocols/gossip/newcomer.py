@@ -20,7 +20,7 @@ import statistics
 from collections.abc import Collection
 from typing import Final
 
-from protocols.gossip.events import (
+from murmura.protocols.gossip.events import (
     AdoptModel,
     AskOffer,
     DropModel,
@@ -28,8 +28,8 @@ from protocols.gossip.events import (
     GossipEffect,
     ModelFetched,
 )
-from protocols.gossip.messages import Digest, ModelOffer
-from protocols.ids import PeerID
+from murmura.protocols.gossip.messages import Digest, ModelOffer
+from murmura.protocols.ids import PeerID
 
 ASKED_MAX: Final = 3
 ROUNDS_MAX: Final = 3

@@ -8,10 +8,10 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from protocols.gossip.events import PushModel
-from protocols.gossip.messages import Push, PushAnswer
-from protocols.gossip.neighbourhood import Neighbour, Neighbourhood
-from protocols.ids import PeerID
+from murmura.protocols.gossip.events import PushModel
+from murmura.protocols.gossip.messages import Push, PushAnswer
+from murmura.protocols.gossip.neighbourhood import Neighbour, Neighbourhood
+from murmura.protocols.ids import PeerID
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,9 +6,9 @@ import math
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal
 
-from protocols.run import RunSpec
-from protocols.run.learning import check_learns
-from protocols.schema import Fraction, Range, SchemaError
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.learning import check_learns
+from murmura.protocols.schema import Fraction, Range, SchemaError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

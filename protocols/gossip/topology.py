@@ -13,7 +13,7 @@ import hashlib
 from collections.abc import Collection, Sequence
 from typing import Final, Literal, TypeAlias
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 Kind: TypeAlias = Literal["random", "ring", "exponential", "full"]
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from protocols.ids import PeerID
-from protocols.moe.messages import Stated, statement_bytes
-from protocols.moe.uid import ExpertUID, Prefix
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Stated, statement_bytes
+from murmura.protocols.moe.uid import ExpertUID, Prefix
 
 
 class Announcements:

@@ -8,8 +8,8 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
-from protocols.ids import PeerID
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.uid import ExpertUID
 
 
 def preference(uid: ExpertUID, nodes: Iterable[PeerID]) -> list[PeerID]:

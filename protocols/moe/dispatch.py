@@ -16,9 +16,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
-from protocols.moe.view import HostRecord
+from murmura.protocols.ids import PeerID
+from murmura.protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
+from murmura.protocols.moe.view import HostRecord
 
 Absent: TypeAlias = Literal["gone", "busy", "wrong", "elsewhere"]
 """Why a call came to nothing: no answer came; not just now; an answer that cannot be used; the expert is not there, or is

@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
-from protocols.core import DrainWanted, Tick
-from protocols.ids import PeerID
-from protocols.moe.messages import Seen, SnapshotOffer
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Seen, SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 # --- events ---
 

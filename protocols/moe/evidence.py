@@ -15,10 +15,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.moe.events import OffersFound
-from protocols.moe.membership import Membership
-from protocols.moe.messages import HOSTS_MAX, SnapshotOffer
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import OffersFound
+from murmura.protocols.moe.membership import Membership
+from murmura.protocols.moe.messages import HOSTS_MAX, SnapshotOffer
 
 GIVE_UP_S: Final = 60.0
 """So long an expert is missing before nobody waits for nodes that are down."""

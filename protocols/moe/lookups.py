@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from protocols.moe.uid import Prefix
-from protocols.moe.view import HostStatement, PrefixView
+from murmura.protocols.moe.uid import Prefix
+from murmura.protocols.moe.view import HostStatement, PrefixView
 
 LOOKS_AT_ONCE: Final = 16
 PATIENCE_S: Final = 1.0

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 PROBE_AGAIN_S: Final = 1.0
 """A peer is not probed again sooner, however many calls to it fail."""

@@ -24,12 +24,12 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID, RunID
-from protocols.moe.uid import SIZE_MAX, UID_CHARACTERS_MAX, ExpertUID
-from protocols.records import VALUE_BYTES_MAX
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.uid import SIZE_MAX, UID_CHARACTERS_MAX, ExpertUID
+from murmura.protocols.records import VALUE_BYTES_MAX
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 EXPERT_SERVICE: Final = "expert"
 EXPERTS_SERVICE: Final = "experts"

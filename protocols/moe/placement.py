@@ -31,10 +31,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, assert_never
 
-from protocols.core import DrainWanted, Tick
-from protocols.ids import PeerID
-from protocols.moe.assignment import assign, fraction, preference
-from protocols.moe.events import (
+from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.assignment import assign, fraction, preference
+from murmura.protocols.moe.events import (
     Adopt,
     Announce,
     AnswerHandOver,
@@ -62,13 +62,13 @@ from protocols.moe.events import (
     Suspected,
     TakeSnapshot,
 )
-from protocols.moe.evidence import UNSEEN_S, Memory, choose
-from protocols.moe.generation import changes, next_generation, plausible
-from protocols.moe.membership import DISTRUST_S, Membership
-from protocols.moe.messages import Seen, SnapshotOffer
-from protocols.moe.returning import Returning
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.moe.evidence import UNSEEN_S, Memory, choose
+from murmura.protocols.moe.generation import changes, next_generation, plausible
+from murmura.protocols.moe.membership import DISTRUST_S, Membership
+from murmura.protocols.moe.messages import Seen, SnapshotOffer
+from murmura.protocols.moe.returning import Returning
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 TICK_S: Final = 0.5
 LOOK_AGAIN_S: Final = 1.0

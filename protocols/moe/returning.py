@@ -13,13 +13,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.moe.events import OffersFound
-from protocols.moe.evidence import Memory
-from protocols.moe.generation import changes
-from protocols.moe.messages import Seen, SnapshotOffer
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import OffersFound
+from murmura.protocols.moe.evidence import Memory
+from murmura.protocols.moe.generation import changes
+from murmura.protocols.moe.messages import Seen, SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 RETURN_S: Final = 60.0
 """So long a node that comes back leaves to their hosts the experts that nobody has: they may come back as well."""

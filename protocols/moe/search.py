@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from protocols.moe.uid import ExpertUID, Grid, Place, Prefix
-from protocols.moe.view import PrefixView
+from murmura.protocols.moe.uid import ExpertUID, Grid, Place, Prefix
+from murmura.protocols.moe.view import PrefixView
 
 IN_FLIGHT_MAX: Final = 32
 """Prefixes of one search that are looked up at once."""

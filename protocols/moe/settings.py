@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Literal
 
-from protocols.gossip.settings import GossipSpec
-from protocols.moe.uid import DIMENSIONS_MAX, ExpertUID, Grid
-from protocols.run import ByteTransformerSpec, RunSpec, ScriptExpertsSpec, TextSpec
-from protocols.schema import Fraction, Natural, Range, SchemaError, Size
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.moe.uid import DIMENSIONS_MAX, ExpertUID, Grid
+from murmura.protocols.run import ByteTransformerSpec, RunSpec, ScriptExpertsSpec, TextSpec
+from murmura.protocols.schema import Fraction, Natural, Range, SchemaError, Size
 
 COSINE_WIDTH: Final = 16
 """Of the space in which cosines are taken: small, as in X-MoE, so that inputs stay spread."""

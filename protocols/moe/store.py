@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Literal, TypeAlias
 
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 Verdict: TypeAlias = Literal["fetch", "kept", "old", "overtaken"]
 """`fetch`: it is wanted. `kept`: it is here. `old`: a newer one is here. `overtaken`: the directory names another host, or

@@ -18,10 +18,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.moe.generation import plausible
-from protocols.moe.messages import Stated
-from protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.generation import plausible
+from murmura.protocols.moe.messages import Stated
+from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
 
 UNUSED_S: Final = 60.0
 """So long is a prefix looked up again after the last search that wanted it."""

@@ -10,8 +10,8 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import Announcement
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Announcement
 
 SPREADERS_MAX: Final = 16
 """Remembered, the newest first. Strangers spread announcements, too, so the directory's contacts are asked as well."""

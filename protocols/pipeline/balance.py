@@ -17,8 +17,8 @@ import math
 from collections.abc import Sequence
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.placement import MemberStatus, Staffing
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.placement import MemberStatus, Staffing
 
 _LOOK_SHARE: Final = 0.1
 """Of a stage's rest: so often the leader looks."""

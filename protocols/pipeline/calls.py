@@ -9,11 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.view import Ballot, IdSet, Loss
-from protocols.schema import Natural, Range, SchemaError, decode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.view import Ballot, IdSet, Loss
+from murmura.protocols.schema import Natural, Range, SchemaError, decode
 
 T = TypeVar("T")
 

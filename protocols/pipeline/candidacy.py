@@ -5,11 +5,11 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.messages import Promise
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.view import Ballot, Record, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.messages import Promise
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.view import Ballot, Record, View
 
 _RANKS: Final = 8
 """Beyond this many turns, randomness alone tells candidates apart."""

@@ -15,8 +15,8 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import Record, View, is_of_history
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Record, View, is_of_history
 
 COMPANIONS_MAX: Final = 1024
 """Those named last. Each is told twice in `silence_s` what we have, and a stage has no more replicas that are of use."""

@@ -9,8 +9,8 @@ Kept up to date report by report: a leader of thousands takes thousands of repor
 
 from __future__ import annotations
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import Member, MemberTally, pack_ids
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Member, MemberTally, pack_ids
 
 
 class Coverage:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -14,9 +14,9 @@ from protocols.core import (
     Send,
     Tick,
 )
-from protocols.ids import PeerID
-from protocols.pipeline.messages import Announcement
-from protocols.pipeline.view import Ballot, Record, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Announcement
+from murmura.protocols.pipeline.view import Ballot, Record, View
 
 FAREWELLS_MAX: Final = 64
 """How many members a node that was let go tells the record by which it goes: perhaps nobody else can, but they can tell the rest."""

@@ -12,9 +12,9 @@ from typing import Annotated, Final, TypeAlias
 
 import msgpack
 
-from protocols.ids import PeerID, RunID
-from protocols.pipeline.view import IdSet
-from protocols.schema import Natural, Size
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.pipeline.view import IdSet
+from murmura.protocols.schema import Natural, Size
 
 _DOMAIN: Final = "murmura lease"
 """So that nothing else this key signs can be taken for a lease."""

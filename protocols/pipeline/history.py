@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from protocols.pipeline.messages import Records
-from protocols.pipeline.view import Record
+from murmura.protocols.pipeline.messages import Records
+from murmura.protocols.pipeline.view import Record
 
 HISTORY_RECORDS: Final = 64
 """A member further behind than this has missed more steps than it could have buffered: it joins anew."""

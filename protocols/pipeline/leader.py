@@ -17,12 +17,12 @@ import math
 from collections.abc import Collection, Sequence
 from typing import Final, TypeAlias
 
-from protocols.core import Blame, Send
-from protocols.ids import PeerID
-from protocols.pipeline.events import Effect, LedgerSettings
-from protocols.pipeline.leases import Leases, first_generation
-from protocols.pipeline.membership import Membership
-from protocols.pipeline.messages import (
+from murmura.protocols.core import Blame, Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import Effect, LedgerSettings
+from murmura.protocols.pipeline.leases import Leases, first_generation
+from murmura.protocols.pipeline.membership import Membership
+from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
     Evaluated,
@@ -36,9 +36,9 @@ from protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.reducers import Reducers
-from protocols.pipeline.view import (
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.reducers import Reducers
+from murmura.protocols.pipeline.view import (
     LOSS_MAX,
     Ballot,
     Member,

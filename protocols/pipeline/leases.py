@@ -13,8 +13,8 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import ids_of
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import ids_of
 
 TRAINERS_MAX: Final = 16384
 """As many as a run may have members; more are told nothing until others fall silent."""

@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import MEMBERS_MAX, Member, Record
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import MEMBERS_MAX, Member, Record
 
 
 class LostMajority:

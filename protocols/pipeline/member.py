@@ -21,10 +21,10 @@ import math
 import random
 from typing import Final, assert_never
 
-from protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
-from protocols.ids import PeerID
-from protocols.pipeline.candidacy import Candidacy, inherited
-from protocols.pipeline.events import (
+from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.candidacy import Candidacy, inherited
+from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
     DiscardGradient,
@@ -44,11 +44,11 @@ from protocols.pipeline.events import (
     StopWanted,
     TallyChanged,
 )
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.history import History
-from protocols.pipeline.leader import Leader, LeaderMessage
-from protocols.pipeline.leases import first_generation
-from protocols.pipeline.messages import (
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.history import History
+from murmura.protocols.pipeline.leader import Leader, LeaderMessage
+from murmura.protocols.pipeline.leases import first_generation
+from murmura.protocols.pipeline.messages import (
     SPEED_MAX,
     SPEED_MIN,
     Accept,
@@ -72,12 +72,12 @@ from protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.reducing import Reducing
-from protocols.pipeline.sources import Sources
-from protocols.pipeline.succession import shape_verdict, successor_verdict
-from protocols.pipeline.tally import Refusal, Tally
-from protocols.pipeline.view import (
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.reducing import Reducing
+from murmura.protocols.pipeline.sources import Sources
+from murmura.protocols.pipeline.succession import shape_verdict, successor_verdict
+from murmura.protocols.pipeline.tally import Refusal, Tally
+from murmura.protocols.pipeline.view import (
     ROUND_MAX,
     Ballot,
     Member,

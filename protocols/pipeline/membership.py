@@ -9,15 +9,15 @@ from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.balance import Balance
-from protocols.pipeline.coverage import Coverage
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.messages import JoinWanted, Speed, TallyReport
-from protocols.pipeline.patience import Patience
-from protocols.pipeline.placement import MemberStatus, Staffing, unknown
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.view import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.balance import Balance
+from murmura.protocols.pipeline.coverage import Coverage
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.messages import JoinWanted, Speed, TallyReport
+from murmura.protocols.pipeline.patience import Patience
+from murmura.protocols.pipeline.placement import MemberStatus, Staffing, unknown
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.view import (
     MEMBERS_MAX,
     Member,
     MemberTally,

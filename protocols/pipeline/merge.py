@@ -22,8 +22,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import Fork, Record, shape_problem
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Fork, Record, shape_problem
 
 CALL_SILENCES: Final = 2.0
 """How often those that were not there are looked for, in `silence_s`."""

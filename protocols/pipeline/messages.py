@@ -11,11 +11,11 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant, Signature
-from protocols.pipeline.view import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant, Signature
+from murmura.protocols.pipeline.view import (
     MEMBERS_MAX,
     Ballot,
     Digest,
@@ -26,7 +26,7 @@ from protocols.pipeline.view import (
     Record,
     unpack_ids,
 )
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 LEDGER_SERVICE: Final = "ledger"
 SPEED_MIN: Final = 1e-6

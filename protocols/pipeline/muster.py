@@ -6,8 +6,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import View
 
 _SETTLE_SILENCES: Final = 3.0
 """How long others that may come back are waited for once a quorum is there."""

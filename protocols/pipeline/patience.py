@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 _DOUBLINGS_MAX: Final = 6
 _PEERS_MAX: Final = 4096

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import JoinWanted
-from protocols.pipeline.view import Member
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import JoinWanted
+from murmura.protocols.pipeline.view import Member
 
 
 @dataclass(frozen=True, slots=True)

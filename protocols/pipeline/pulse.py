@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 PEERS_MAX: Final = 32768
 """Twice the members a run may have. Beyond it the longest silent are forgotten, so strangers cannot fill the table."""

@@ -6,9 +6,9 @@ import math
 from collections import Counter
 from collections.abc import Collection
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import Reduced
-from protocols.pipeline.view import StageCommit, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Reduced
+from murmura.protocols.pipeline.view import StageCommit, View
 
 
 class Reducers:

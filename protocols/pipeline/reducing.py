@@ -7,11 +7,11 @@ Rules of this file:
 
 from __future__ import annotations
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import ReduceFailed, ReduceFinished, StartReduce
-from protocols.pipeline.messages import Reduce, Reduced
-from protocols.pipeline.tally import Tally
-from protocols.pipeline.view import Ballot, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import ReduceFailed, ReduceFinished, StartReduce
+from murmura.protocols.pipeline.messages import Reduce, Reduced
+from murmura.protocols.pipeline.tally import Tally
+from murmura.protocols.pipeline.view import Ballot, View
 
 
 class Reducing:

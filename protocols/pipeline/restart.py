@@ -40,13 +40,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, assert_never
 
-from protocols.core import Tick
-from protocols.ids import PeerID
-from protocols.pipeline.companions import Circle, goes_on_from
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.merge import gives_way
-from protocols.pipeline.muster import Muster
-from protocols.pipeline.restart_events import (
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.companions import Circle, goes_on_from
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.merge import gives_way
+from murmura.protocols.pipeline.muster import Muster
+from murmura.protocols.pipeline.restart_events import (
     Begin,
     Disk,
     Effect,
@@ -60,7 +60,7 @@ from protocols.pipeline.restart_events import (
     VoteWritten,
     WriteVote,
 )
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.pipeline.restart_messages import (
     Back,
     Decided,
     Offer,
@@ -72,8 +72,8 @@ from protocols.pipeline.restart_messages import (
     RestartRefused,
     Running,
 )
-from protocols.pipeline.term import begun_alone, is_too_far
-from protocols.pipeline.view import (
+from murmura.protocols.pipeline.term import begun_alone, is_too_far
+from murmura.protocols.pipeline.view import (
     FORK_ABSENT_MAX,
     FORKS_MAX,
     INDEX_MAX,

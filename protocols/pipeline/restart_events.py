@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from protocols.core import Tick
-from protocols.ids import PeerID
-from protocols.pipeline.restart_messages import Offer, RestartMessage
-from protocols.pipeline.view import Ballot, Record
-from protocols.schema import Natural
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.restart_messages import Offer, RestartMessage
+from murmura.protocols.pipeline.view import Ballot, Record
+from murmura.protocols.schema import Natural
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias
 
-from protocols.errors import RemoteProtocolError
-from protocols.pipeline.view import Ballot, Digest, Index, Record
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.pipeline.view import Ballot, Digest, Index, Record
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 OFFERS_MAX: Final = 64
 """Checkpoints that one node names: far more than it keeps of one part."""

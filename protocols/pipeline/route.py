@@ -12,9 +12,9 @@ import math
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.tally import Attempt
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.tally import Attempt
 
 Kind: TypeAlias = Literal["forward", "backward", "loss", "evaluate"]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal, TypeAlias
 
-from protocols.run.data import TextSpec
-from protocols.run.model import HuggingFaceSpec, LayeredModelSpec
-from protocols.run.optimizer import AdamWSpec
-from protocols.run.spec import RunSpec
-from protocols.schema import Range, SchemaError
+from murmura.protocols.run.data import TextSpec
+from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
+from murmura.protocols.run.optimizer import AdamWSpec
+from murmura.protocols.run.spec import RunSpec
+from murmura.protocols.schema import Range, SchemaError
 
 Activations: TypeAlias = Literal["exact", "bfloat16", "int8"]
 

@@ -12,11 +12,11 @@ import math
 import random
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.announcements import Gossip
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.view import View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.announcements import Gossip
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.view import View
 
 _CONTACTS_MAX: Final = 256
 _FEW_MEMBERS: Final = 3

@@ -5,8 +5,13 @@ What was found stays beside the record, by what it was compared with: thousands 
 
 from __future__ import annotations
 
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.view import Record, coverage_problem, membership_problem, shape_problem
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.view import (
+    Record,
+    coverage_problem,
+    membership_problem,
+    shape_problem,
+)
 
 
 def shape_verdict(record: Record, settings: LedgerSettings) -> str | None:

@@ -15,8 +15,8 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from protocols.pipeline.view import ids_of
-from protocols.replies import ErrorCode
+from murmura.protocols.pipeline.view import ids_of
+from murmura.protocols.replies import ErrorCode
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -14,17 +14,17 @@ import math
 import random
 from typing import Final, assert_never
 
-from protocols.core import Send
-from protocols.ids import PeerID
-from protocols.links import IsRelayed
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.leases import first_generation
-from protocols.pipeline.messages import Evaluated, Lease, WorkWanted
-from protocols.pipeline.route import Backoff, CountedAt, Hop, Route, Unsettled
-from protocols.pipeline.tally import Settled
-from protocols.pipeline.trainer_calls import Call, Claim
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.core import Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.links import IsRelayed
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.leases import first_generation
+from murmura.protocols.pipeline.messages import Evaluated, Lease, WorkWanted
+from murmura.protocols.pipeline.route import Backoff, CountedAt, Hop, Route, Unsettled
+from murmura.protocols.pipeline.tally import Settled
+from murmura.protocols.pipeline.trainer_calls import Call, Claim
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -41,9 +41,9 @@ from protocols.pipeline.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
-from protocols.pipeline.view import Record, View, ids_of, mask_of, pack_ids, unpack_ids
-from protocols.pipeline.window import Window
-from protocols.pipeline.wiring import Wiring, neighbours
+from murmura.protocols.pipeline.view import Record, View, ids_of, mask_of, pack_ids, unpack_ids
+from murmura.protocols.pipeline.window import Window
+from murmura.protocols.pipeline.wiring import Wiring, neighbours
 
 BACKWARD_SIZE: Final = 2.5
 """A backward call costs this many forward ones (the authors' backward_task_size_multiplier)."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.route import Backoff, CountedAt, Hop, Route
-from protocols.pipeline.tally import Attempt
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.route import Backoff, CountedAt, Hop, Route
+from murmura.protocols.pipeline.tally import Attempt
 
 
 @dataclass(slots=True)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from protocols.core import Send
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.messages import Lease
-from protocols.pipeline.route import Kind
-from protocols.pipeline.tally import Attempt, Settled
-from protocols.pipeline.view import Record
-from protocols.replies import ErrorCode
+from murmura.protocols.core import Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.messages import Lease
+from murmura.protocols.pipeline.route import Kind
+from murmura.protocols.pipeline.tally import Attempt, Settled
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.replies import ErrorCode
 
 # --- events ---
 

@@ -16,9 +16,9 @@ from typing import Annotated, Final
 
 import msgpack
 
-from protocols.ids import PeerID
-from protocols.pipeline.term import history_of
-from protocols.schema import Natural, Range, Size, encode
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.term import history_of
+from murmura.protocols.schema import Natural, Range, Size, encode
 
 Digest = Annotated[bytes, Size(32, 32)]
 MICROBATCHES_MAX: Final = 65_536

@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from statistics import median
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
-from protocols.pipeline.route import Backoff
-from protocols.pipeline.view import View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
+from murmura.protocols.pipeline.route import Backoff
+from murmura.protocols.pipeline.view import View
 
 EMA_ALPHA: Final = 0.1
 """The authors' constant: about the last ten requests count."""

@@ -5,7 +5,7 @@ is defined beside the core that reads it. A volunteer's own wishes (threads, rat
 node.host.config; reading the TOML file, with its line numbers and hints, is node.run.file's.
 """
 
-from protocols.run.data import (
+from murmura.protocols.run.data import (
     ChatsSpec,
     DataSpec,
     DigitsSpec,
@@ -15,7 +15,7 @@ from protocols.run.data import (
     TextSpec,
     TurnsSpec,
 )
-from protocols.run.model import (
+from murmura.protocols.run.model import (
     ByteTransformerSpec,
     ConvnetSpec,
     HuggingFaceSpec,
@@ -26,17 +26,17 @@ from protocols.run.model import (
     ScriptExpertsSpec,
     ScriptModelSpec,
 )
-from protocols.run.optimizer import AdamWSpec, OptimizerSpec, SgdSpec
-from protocols.run.security import SecuritySpec
-from protocols.run.spec import (
+from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec, SgdSpec
+from murmura.protocols.run.security import SecuritySpec
+from murmura.protocols.run.spec import (
     RUN_BYTES_MAX,
     RunSpec,
     UnknownRunError,
     run_from_canonical_bytes_untrusted,
     run_from_plain,
 )
-from protocols.run.start import StartSpec, start_digest
-from protocols.run.training import DeadlineSpec, TrainingSpec
+from murmura.protocols.run.start import StartSpec, start_digest
+from murmura.protocols.run.training import DeadlineSpec, TrainingSpec
 
 __all__ = [
     "RUN_BYTES_MAX",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Literal, TypeAlias
 
-from protocols.schema import Range, Size
+from murmura.protocols.schema import Range, Size
 
 HeldOut: TypeAlias = Annotated[float, Range(0.001, 0.5)]
 Sha256: TypeAlias = Annotated[str, Size(64, 64)]

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.errors import RemoteProtocolError
+from murmura.protocols.errors import RemoteProtocolError
 
 LIST_BYTES_MAX: Final = 256 * 1024
 FILE_BYTES_MAX: Final = 1 << 44

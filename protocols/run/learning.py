@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.run.spec import RunSpec
-from protocols.schema import SchemaError
+from murmura.protocols.run.spec import RunSpec
+from murmura.protocols.schema import SchemaError
 
 _OF_SAMPLES: Final = {"mlp", "convnet"}
 _OF_TEXT: Final = {"byte-transformer", "huggingface"}

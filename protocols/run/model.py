@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
-from protocols.schema import Range, SchemaError, Size
+from murmura.protocols.schema import Range, SchemaError, Size
 
 Dtype: TypeAlias = Literal["float32", "float64"]
 """Both are exact enough that replicas agree; narrower ones are not offered yet."""

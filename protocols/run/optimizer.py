@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
-from protocols.schema import Fraction, Natural, Range
+from murmura.protocols.schema import Fraction, Natural, Range
 
 NonNegative: TypeAlias = Annotated[float, Range(0.0)]
 AboveZero: TypeAlias = Annotated[float, Range(1e-12)]

@@ -8,10 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import RunID
-from protocols.run import RUN_BYTES_MAX
-from protocols.schema import Natural, Range, SchemaError, Size, decode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RUN_BYTES_MAX
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode
 
 STATUS_SERVICE: Final = "status"
 RUN_SERVICE: Final = "run"

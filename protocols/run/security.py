@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated
 
-from protocols.ids import PeerID
-from protocols.schema import Range, SchemaError, Size
-from protocols.verification.probation import AVERAGES_MAX
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Range, SchemaError, Size
+from murmura.protocols.verification.probation import AVERAGES_MAX
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

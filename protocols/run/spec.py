@@ -9,17 +9,25 @@ from typing import Annotated, Any, Final, Protocol, TypeVar, runtime_checkable
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import RunID
-from protocols.run.data import ChatsSpec, DataSpec
-from protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
-from protocols.run.optimizer import AdamWSpec, OptimizerSpec
-from protocols.run.security import SecuritySpec
-from protocols.run.start import StartSpec
-from protocols.run.tables import TABLES
-from protocols.run.training import DeadlineSpec, TrainingSpec
-from protocols.schema import Natural, SchemaError, Size, decode, encode, key_text, unknown_key
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import RunID
+from murmura.protocols.run.data import ChatsSpec, DataSpec
+from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
+from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
+from murmura.protocols.run.security import SecuritySpec
+from murmura.protocols.run.start import StartSpec
+from murmura.protocols.run.tables import TABLES
+from murmura.protocols.run.training import DeadlineSpec, TrainingSpec
+from murmura.protocols.schema import (
+    Natural,
+    SchemaError,
+    Size,
+    decode,
+    encode,
+    key_text,
+    unknown_key,
+)
 
 RUN_BYTES_MAX: Final = 64 * 1024
 """The canonical form of a run is a page of settings; peers refuse to accept more than this."""

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from protocols.schema import Range, SchemaError, Size
+from murmura.protocols.schema import Range, SchemaError, Size
 
 _HEX: Final = re.compile("[0-9a-f]{64}")
 

@@ -40,10 +40,10 @@ class Tables(Mapping[str, type]):
 
 TABLES: Final = Tables(
     {
-        "pipeline": "protocols.pipeline.settings:PipelineSpec",
-        "gossip": "protocols.gossip.settings:GossipSpec",
-        "collective": "protocols.collective.settings:CollectiveSpec",
-        "moe": "protocols.moe.settings:MoeSpec",
+        "pipeline": "murmura.protocols.pipeline.settings:PipelineSpec",
+        "gossip": "murmura.protocols.gossip.settings:GossipSpec",
+        "collective": "murmura.protocols.collective.settings:CollectiveSpec",
+        "moe": "murmura.protocols.moe.settings:MoeSpec",
     }
 )
 

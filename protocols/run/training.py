@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated
 
-from protocols.schema import Natural, Positive, Range, SchemaError
+from murmura.protocols.schema import Natural, Positive, Range, SchemaError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

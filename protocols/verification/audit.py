@@ -27,12 +27,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias, assert_never
 
-from protocols.core import Blame, Received, Send, Tick
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.ports import Signer, VerifySignature
-from protocols.verification.drawing import draw_order, draw_pairs, next_in
-from protocols.verification.events import (
+from murmura.protocols.core import Blame, Received, Send, Tick
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Signer, VerifySignature
+from murmura.protocols.verification.drawing import draw_order, draw_pairs, next_in
+from murmura.protocols.verification.events import (
     AuditEffect,
     AuditEvent,
     Check,
@@ -41,7 +41,7 @@ from protocols.verification.events import (
     Found,
     MeanAgreed,
 )
-from protocols.verification.evidence import (
+from murmura.protocols.verification.evidence import (
     GUILTY,
     INNOCENT,
     Charge,
@@ -51,8 +51,8 @@ from protocols.verification.evidence import (
     charge_matter,
     verdict_matter,
 )
-from protocols.verification.messages import Accusation, Cast, Reveal, Verdict, sum_matter
-from protocols.verification.words import Word, digest, is_signed, sign
+from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict, sum_matter
+from murmura.protocols.verification.words import Word, digest, is_signed, sign
 
 REVEAL_S: Final = 10.0
 REPEAT_S: Final = 4.0

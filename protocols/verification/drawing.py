@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from protocols.ids import PeerID
-from protocols.verification.words import digest
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.words import digest
 
 
 def draw_order(secrets: Iterable[bytes], members: Sequence[PeerID]) -> list[int]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
-from protocols.core import Blame, Received, Send, Tick
-from protocols.ids import PeerID
-from protocols.verification.evidence import Evidence
-from protocols.verification.messages import Committed, Summed
+from murmura.protocols.core import Blame, Received, Send, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.evidence import Evidence
+from murmura.protocols.verification.messages import Committed, Summed
 
 # --- events ---
 

@@ -18,14 +18,14 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.averaging.messages import MEMBERS_MAX, MemberIndex
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID, RunID
-from protocols.ports import VerifySignature
-from protocols.schema import SchemaError, Size, decode, encode
-from protocols.verification.messages import Committed, group_digest
-from protocols.verification.words import Digest, Signature, Word, digest, is_signed
+from murmura.protocols.averaging.messages import MEMBERS_MAX, MemberIndex
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import VerifySignature
+from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.verification.messages import Committed, group_digest
+from murmura.protocols.verification.words import Digest, Signature, Word, digest, is_signed
 
 EVIDENCE_BYTES_MAX: Final = 16 * 1024
 """A judgement by 64 members has 8 KB."""

@@ -20,12 +20,12 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgpack
 
-from protocols.averaging.calls import ChunkIndex
-from protocols.averaging.messages import MEMBERS_MAX, Attempt, MemberIndex
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.schema import Natural, SchemaError, Size, decode, encode
-from protocols.verification.words import Digest, Signature, Word, digest
+from murmura.protocols.averaging.calls import ChunkIndex
+from murmura.protocols.averaging.messages import MEMBERS_MAX, Attempt, MemberIndex
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode
+from murmura.protocols.verification.words import Digest, Signature, Word, digest
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from typing import Annotated, Final
 
 import msgpack
 
-from protocols.ids import PeerID, RunID
-from protocols.ports import Signer, VerifySignature
-from protocols.schema import Size
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Signer, VerifySignature
+from murmura.protocols.schema import Size
 
 Digest = Annotated[bytes, Size(32, 32)]
 Signature = Annotated[bytes, Size(64, 64)]

@@ -13,15 +13,15 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final, assert_never
+from typing import Any, Final, assert_never
 
 import torch
 import trio
 from torch import Tensor
 
-from protocols.averaging.averaging import Averaging
-from protocols.averaging.calls import ChunkCall, MeanCall, decode_call_untrusted, is_call
-from protocols.averaging.events import (
+from murmura.protocols.averaging.averaging import Averaging
+from murmura.protocols.averaging.calls import ChunkCall, MeanCall, decode_call_untrusted, is_call
+from murmura.protocols.averaging.events import (
     AveragingEffect,
     AveragingEvent,
     ExchangeFailed,
@@ -35,14 +35,22 @@ from protocols.averaging.events import (
     RoundWanted,
     StartExchange,
 )
-from protocols.averaging.messages import decode_message_untrusted, encode_message
-from protocols.averaging.settings import AveragingSpec
-from protocols.core import Blame, ContactsFound, LookForContacts, PeerDown, Received, Send, Tick
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from swarm.averaging.codecs import CODECS
-from swarm.averaging.exchange import (
+from murmura.protocols.averaging.messages import decode_message_untrusted, encode_message
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.core import (
+    Blame,
+    ContactsFound,
+    LookForContacts,
+    PeerDown,
+    Received,
+    Send,
+    Tick,
+)
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.codecs import CODECS
+from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
     Bytes,
     Exchange,
@@ -52,16 +60,12 @@ from swarm.averaging.exchange import (
     fetch_mean,
     layout_of,
 )
-from swarm.averaging.notary import Notary
-from swarm.calls import Answer, Caller, Incoming, Refusal
-from swarm.calls.endpoints import Endpoint
-from swarm.driver import Driver
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.finite import is_finite
-
-if TYPE_CHECKING:
-    # trio-typing comes with libp2p and hides trio's own annotations, which have no TaskStatus for mypy then.
-    from trio_typing import TaskStatus
+from murmura.swarm.averaging.notary import Notary
+from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.driver import Driver
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.finite import is_finite
 
 log = logging.getLogger(__name__)
 
@@ -188,7 +192,7 @@ class Averager:
         self.limits = Limits(body_bytes_max=5 * chunk_elements, tensors_max=2)
         """Of a message to the service, and of an answer: one chunk."""
 
-    async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Take part until cancelled; also for rounds that others want, as their meeting place."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery

@@ -14,8 +14,8 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError
-from swarm.tensors.wire import bytes_of
+from murmura.protocols.errors import LocalProtocolError
+from murmura.swarm.tensors.wire import bytes_of
 
 _ROW: Final = 1024
 """Elements summed by one thread in one go; fixed, because another grouping rounds differently."""

@@ -8,12 +8,12 @@ from typing import Final, Protocol
 import torch
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from swarm.calls import WireTensor
-from swarm.hosting.finite import is_finite
-from swarm.tensors import e3m0
-from swarm.tensors.wire import from_wire, to_wire
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.hosting.finite import is_finite
+from murmura.swarm.tensors import e3m0
+from murmura.swarm.tensors.wire import from_wire, to_wire
 
 BLOCK: Final = 1024
 """Numbers that share one scale in `int8`: 0.4 % more bytes, and a large number coarsens no more than these."""

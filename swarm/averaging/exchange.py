@@ -22,18 +22,18 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.averaging.calls import ChunkCall, MeanCall, encode_call
-from protocols.averaging.events import FetchMean, StartExchange
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from swarm.averaging.clipping import clipped_mean
-from swarm.averaging.codecs import Codec, codec_of_means, decode_untrusted
-from swarm.averaging.notary import Notary, NotCommittedError, Promise
-from swarm.averaging.parts import chunk_spans, part_spans
-from swarm.calls import CALL_FAILURES, Caller, CallError, Refusal, WireTensor
-from swarm.calls.channel import allocate, recycle
-from swarm.hosting.compute import ComputeThread
-from swarm.tensors.wire import bytes_of
+from murmura.protocols.averaging.calls import ChunkCall, MeanCall, encode_call
+from murmura.protocols.averaging.events import FetchMean, StartExchange
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.clipping import clipped_mean
+from murmura.swarm.averaging.codecs import Codec, codec_of_means, decode_untrusted
+from murmura.swarm.averaging.notary import Notary, NotCommittedError, Promise
+from murmura.swarm.averaging.parts import chunk_spans, part_spans
+from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Refusal, WireTensor
+from murmura.swarm.calls.channel import allocate, recycle
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.tensors.wire import bytes_of
 
 log = logging.getLogger(__name__)
 

@@ -10,12 +10,12 @@ from typing import Any, Final, Protocol
 import trio
 from torch import Tensor
 
-from protocols.averaging.events import StartExchange
-from protocols.averaging.messages import Member
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from swarm.calls import WireTensor
-from swarm.calls.endpoints import Endpoint
+from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.calls.endpoints import Endpoint
 
 FAR_OFF: Final = 8.0
 """Times the length of our own numbers, and of those who have trained longer. Of honest means it is 1 to 2, under attack up to 3."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.averaging.butterfly import part_slices
+from murmura.swarm.averaging.butterfly import part_slices
 
 
 def part_spans(elements: int, bandwidths: Sequence[float]) -> tuple[slice, ...]:

@@ -5,14 +5,21 @@ Specified in protocols/README.md, sections "Frames", "Handshake" and "Calls".
 
 from typing import Final
 
-from protocols.errors import RemoteProtocolError
-from protocols.ports import PeerUnreachableError, StreamClosedError
-from swarm.calls.caller import Caller, CallerStatistics
-from swarm.calls.guard import Guard, GuardLimits, Pace
-from swarm.calls.messages import Answer, CallError, CallTimeoutError, Incoming, Refusal, WireTensor
-from swarm.calls.rates import Rates
-from swarm.calls.service import Service, ServiceStatistics
-from swarm.calls.traffic import Traffic
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
+from murmura.swarm.calls.caller import Caller, CallerStatistics
+from murmura.swarm.calls.guard import Guard, GuardLimits, Pace
+from murmura.swarm.calls.messages import (
+    Answer,
+    CallError,
+    CallTimeoutError,
+    Incoming,
+    Refusal,
+    WireTensor,
+)
+from murmura.swarm.calls.rates import Rates
+from murmura.swarm.calls.service import Service, ServiceStatistics
+from murmura.swarm.calls.traffic import Traffic
 
 CALL_FAILURES: Final = (
     CallError, CallTimeoutError, PeerUnreachableError, RemoteProtocolError, StreamClosedError,

@@ -4,34 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import FrameKind, Limits, encode_frame
-from protocols.handshake import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import FrameKind, Limits, encode_frame
+from murmura.protocols.handshake import (
     decode_error_reply_untrusted,
     decode_welcome_untrusted,
     protocol_of,
     with_proof,
 )
-from protocols.ids import PeerID
-from protocols.ports import Host, StreamClosedError
-from protocols.replies import Hello
-from protocols.schema import encode
-from swarm.calls.casts import Outboxes
-from swarm.calls.channel import SMALL_BYTES, Channel, FrameHead
-from swarm.calls.guard import UNHURRIED, Guard
-from swarm.calls.lulls import Lulls
-from swarm.calls.messages import Answer, CallError, CallTimeoutError, WireTensor
-from swarm.calls.pool import ChannelPool, PooledChannel
-from swarm.calls.rates import UNLIMITED, Rates
-from swarm.calls.traffic import Traffic, TrafficTable
-
-if TYPE_CHECKING:
-    # trio-typing comes with libp2p and hides trio's own annotations, which have no TaskStatus for mypy then.
-    from trio_typing import TaskStatus
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Host, StreamClosedError
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import encode
+from murmura.swarm.calls.casts import Outboxes
+from murmura.swarm.calls.channel import SMALL_BYTES, Channel, FrameHead
+from murmura.swarm.calls.guard import UNHURRIED, Guard
+from murmura.swarm.calls.lulls import Lulls
+from murmura.swarm.calls.messages import Answer, CallError, CallTimeoutError, WireTensor
+from murmura.swarm.calls.pool import ChannelPool, PooledChannel
+from murmura.swarm.calls.rates import UNLIMITED, Rates
+from murmura.swarm.calls.traffic import Traffic, TrafficTable
 
 _SWEEP_S: Final = 15.0
 
@@ -95,7 +91,7 @@ class Caller:
         self.on_unreachable: Callable[[PeerID], None] = lambda peer: None
         """Told of peers that casts could not reach; whoever decides about peers sets it."""
 
-    async def run(self, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send casts and close idle streams until cancelled. `await nursery.start(caller.run)`."""
         try:
             async with trio.open_nursery() as nursery:

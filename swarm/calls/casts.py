@@ -8,12 +8,12 @@ from typing import Any, Final
 
 import trio
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.ports import PeerUnreachableError, StreamClosedError
-from swarm.calls.messages import CallError
-from swarm.calls.pool import PooledChannel
-from swarm.calls.traffic import TrafficTable
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
+from murmura.swarm.calls.messages import CallError
+from murmura.swarm.calls.pool import PooledChannel
+from murmura.swarm.calls.traffic import TrafficTable
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import trio
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.frames import (
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.frames import (
     PREFIX_BYTES,
     FrameKind,
     Header,
@@ -27,12 +27,12 @@ from protocols.frames import (
     decode_prefix_untrusted,
     encode_frame,
 )
-from protocols.ids import PeerID
-from protocols.ports import Stream, StreamClosedError
-from swarm.calls.guard import Pace
-from swarm.calls.messages import WireTensor
-from swarm.calls.rates import UNLIMITED, Rates
-from swarm.calls.traffic import Traffic
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Stream, StreamClosedError
+from murmura.swarm.calls.guard import Pace
+from murmura.swarm.calls.messages import WireTensor
+from murmura.swarm.calls.rates import UNLIMITED, Rates
+from murmura.swarm.calls.traffic import Traffic
 
 SMALL_BYTES: Final = 64 * 1024
 """Copying this much costs about 3 microseconds, a system call and its way through the event loop about 20."""

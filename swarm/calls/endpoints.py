@@ -11,16 +11,16 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from protocols.frames import Limits
-from protocols.handshake import check_hello, protocol_of
-from protocols.ids import PeerID, RunID
-from protocols.ports import Host
-from protocols.replies import ErrorReply, Hello
-from swarm.calls import Answer, Incoming, Refusal, Service
+from murmura.protocols.frames import Limits
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Host
+from murmura.protocols.replies import ErrorReply, Hello
+from murmura.swarm.calls import Answer, Incoming, Refusal, Service
 
 if TYPE_CHECKING:
-    from swarm.calls import Guard, Rates
-    from swarm.calls.service import AnswerRequest
+    from murmura.swarm.calls import Guard, Rates
+    from murmura.swarm.calls.service import AnswerRequest
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,8 +17,8 @@ from typing import Final
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
 
 log = logging.getLogger(__name__)
 

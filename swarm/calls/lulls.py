@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 LULL_S_MAX: Final = 5.0
 """No call waits longer for a new connection, whatever becomes of it."""

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.replies import ErrorCode, ErrorReply, Hello
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import ErrorCode, ErrorReply, Hello
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 import trio
 
-from protocols.ids import PeerID
-from swarm.calls.channel import Channel
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls.channel import Channel
 
 
 @dataclass(slots=True)

@@ -11,18 +11,18 @@ from typing import Final, TypeAlias
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import HELLO_HEADER_BYTES_MAX, FrameKind, Limits
-from protocols.handshake import decode_hello_untrusted, protocol_of
-from protocols.ids import PeerID
-from protocols.ports import Host, Stream, StreamClosedError
-from protocols.replies import ErrorReply, Hello, Welcome
-from protocols.schema import encode
-from swarm.calls.channel import Channel, FrameHead
-from swarm.calls.guard import Admission, Guard, OverBudgetError, Pace, Pool
-from swarm.calls.messages import Answer, Incoming, Refusal
-from swarm.calls.rates import UNLIMITED, Rates
-from swarm.calls.traffic import Traffic
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import HELLO_HEADER_BYTES_MAX, FrameKind, Limits
+from murmura.protocols.handshake import decode_hello_untrusted, protocol_of
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Host, Stream, StreamClosedError
+from murmura.protocols.replies import ErrorReply, Hello, Welcome
+from murmura.protocols.schema import encode
+from murmura.swarm.calls.channel import Channel, FrameHead
+from murmura.swarm.calls.guard import Admission, Guard, OverBudgetError, Pace, Pool
+from murmura.swarm.calls.messages import Answer, Incoming, Refusal
+from murmura.swarm.calls.rates import UNLIMITED, Rates
+from murmura.swarm.calls.traffic import Traffic
 
 log = logging.getLogger(__name__)
 

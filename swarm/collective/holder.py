@@ -10,19 +10,19 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from protocols.averaging.messages import MEMBERS_MAX
-from protocols.collective.fragments import Schedule, cut
-from protocols.collective.messages import HISTORY_MAX
-from protocols.collective.rounds import FIRST_LINE, Fragment
-from protocols.collective.settings import CollectiveSpec
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.verification.probation import NAME_BYTES
-from swarm.collective.outer import Fragments, Outer
-from swarm.hosting.errors import NonFiniteError
-from swarm.hosting.module import PARAMETERS, STEP
-from swarm.learner.learner import Learner, TrainedBatch
-from swarm.learner.task import Evaluation
+from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.collective.fragments import Schedule, cut
+from murmura.protocols.collective.messages import HISTORY_MAX
+from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.probation import NAME_BYTES
+from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.module import PARAMETERS, STEP
+from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.task import Evaluation
 
 MOMENTUM: Final = "momentum"
 LINES: Final = "lines"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.collective.settings import CollectiveSpec
-from swarm.collective.load import load
-from swarm.mode_info import MERGED, Metric, ModeInfo
-from swarm.units import Unit
-from swarm.whole_model.forecast import forecast
-from swarm.whole_model.info import check_data, check_wishes
-from swarm.whole_model.own_note import own_note
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.collective.load import load
+from murmura.swarm.mode_info import MERGED, Metric, ModeInfo
+from murmura.swarm.units import Unit
+from murmura.swarm.whole_model.forecast import forecast
+from murmura.swarm.whole_model.info import check_data, check_wishes
+from murmura.swarm.whole_model.own_note import own_note
 
 MODE: Final = "collective"
 OUTER: Final = "outer"
@@ -22,12 +22,12 @@ OWN: Final = "own"
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a whole model on every peer; groups average how far they have come, now and then (DiLoCo)",
-    build="swarm.collective.mode:CollectiveMode",
+    build="murmura.swarm.collective.mode:CollectiveMode",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "rounds", "rounds_missed"),
         *("last_round_seconds", "group", "bytes_per_step", "joined_early", "waiting_for"),
     ),
-    measure="swarm.learner.measure:measure",
+    measure="murmura.swarm.learner.measure:measure",
     takes_device=True,
     metrics=(
         Metric(
@@ -54,6 +54,6 @@ INFO: Final = ModeInfo(
     nodes_to_start=lambda run: run.settings(CollectiveSpec).peers_to_start,
     checkpoint_parts=lambda run: (OUTER,),
     is_whole=lambda part, note: part == OWN and own_note(note).alone,
-    check_start="swarm.collective.start:check_start",
+    check_start="murmura.swarm.collective.start:check_start",
     options=MERGED,
 )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import RunSpec
-from swarm.mode_info import StepLoad
-from swarm.whole_model.forecast import trained_numbers
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import StepLoad
+from murmura.swarm.whole_model.forecast import trained_numbers
 
 _BYTES_PER_NUMBER: Final = {
     "float32": (4.0, 4.0), "float16": (2.0, 2.0), "bfloat16": (2.0, 2.0), "int8": (1.0, 1.0), "e3m0": (0.5, 1.0),

@@ -14,29 +14,33 @@ import msgpack
 import trio
 from torch import Tensor
 
-from protocols.collective.collective import LAST_ROUNDS_MAX
-from protocols.collective.fragments import Schedule
-from protocols.collective.messages import PeerStatus, decode_message_untrusted, encode_message
-from protocols.collective.settings import CollectiveSpec
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID
-from protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
-from swarm.averaging.all_reduce import Averager
-from swarm.collective.holder import History, Holder
-from swarm.collective.info import MODE, OUTER, OWN
-from swarm.collective.peer import CollectiveHooks, CollectivePeer
-from swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
-from swarm.learner.learner import TrainedBatch
-from swarm.learner.task import Batches, Task
-from swarm.mode import ExportRefusedError, Progress, RunContext
-from swarm.resources import Resources
-from swarm.state.part import Part, PartFacts
-from swarm.state.snapshot import expected_specs
-from swarm.verification.verifier import Verifier
-from swarm.whole_model.mode import WholeModelMode
-from swarm.whole_model.own_model import OwnModel
-from swarm.whole_model.own_note import OwnNote
+from murmura.protocols.collective.collective import LAST_ROUNDS_MAX
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.messages import (
+    PeerStatus,
+    decode_message_untrusted,
+    encode_message,
+)
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.info import MODE, OUTER, OWN
+from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
+from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
+from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.task import Batches, Task
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.verification.verifier import Verifier
+from murmura.swarm.whole_model.mode import WholeModelMode
+from murmura.swarm.whole_model.own_model import OwnModel
+from murmura.swarm.whole_model.own_note import OwnNote
 
 log = logging.getLogger(__name__)
 

@@ -15,9 +15,9 @@ from typing import Protocol
 import torch
 from torch import Tensor
 
-from protocols.collective.settings import CollectiveSpec
-from swarm.hosting.finite import require_finite
-from swarm.hosting.flat import Piece
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.flat import Piece
 
 
 class Layout(Protocol):

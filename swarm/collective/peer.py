@@ -17,8 +17,8 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from protocols.collective.collective import LAST_ROUNDS_MAX, Collective
-from protocols.collective.events import (
+from murmura.protocols.collective.collective import LAST_ROUNDS_MAX, Collective
+from murmura.protocols.collective.events import (
     AdoptState,
     ApplyMean,
     AskStatus,
@@ -45,8 +45,8 @@ from protocols.collective.events import (
     TakeOuter,
     TrainStep,
 )
-from protocols.collective.fragments import Schedule
-from protocols.collective.messages import (
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.messages import (
     Leaving,
     Overtaken,
     PeerStatus,
@@ -55,31 +55,31 @@ from protocols.collective.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     Left,
     LookForContacts,
     Send,
     Trained,
 )
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.state_calls import STATE_SERVICE
-from swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
-from swarm.averaging.exchange import AVERAGING_SERVICE
-from swarm.calls import CALL_FAILURES, Answer, Incoming
-from swarm.calls.endpoints import Endpoint
-from swarm.collective.holder import History, Holder, history_untrusted, member_name
-from swarm.collective.info import OUTER
-from swarm.hosting.errors import NonFiniteError
-from swarm.learner.learner import TrainedBatch
-from swarm.learner.task import Evaluation
-from swarm.mode import RunContext
-from swarm.resources import Resources
-from swarm.state.part import Part
-from swarm.state.snapshot import expected_specs
-from swarm.state.transfer import Fetch, FetchError, Snapshots
-from swarm.whole_model.peer import SHORT, Hooks, WholeModelPeer
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.averaging.exchange import AVERAGING_SERVICE
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
+from murmura.swarm.collective.info import OUTER
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
+from murmura.swarm.whole_model.peer import SHORT, Hooks, WholeModelPeer
 
 log = logging.getLogger(__name__)
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
-from swarm.collective.holder import History, Holder
-from swarm.collective.mode import CollectiveMode
-from swarm.collective.peer import CollectivePeer
-from swarm.learner.script import Company
-from swarm.resources import Resources
-from swarm.tensors.wire import bytes_of
-from swarm.whole_model.script import ScriptMode
+from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.mode import CollectiveMode
+from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.learner.script import Company
+from murmura.swarm.resources import Resources
+from murmura.swarm.tensors.wire import bytes_of
+from murmura.swarm.whole_model.script import ScriptMode
 
 
 class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):

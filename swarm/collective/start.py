@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import RunSpec
-from swarm.collective.holder import Holder
-from swarm.data.errors import DataError
-from swarm.learner.learner import Learner
-from swarm.learner.task import open_task
-from swarm.state.checkpoint import Checkpoint
-from swarm.state.initial import check_whole
-from swarm.state.snapshot import expected_specs
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.collective.holder import Holder
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.initial import check_whole
+from murmura.swarm.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

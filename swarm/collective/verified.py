@@ -13,17 +13,17 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from protocols.collective.settings import CollectiveSpec
-from protocols.ids import PeerID
-from protocols.run import RunSpec
-from protocols.verification.audit import KEPT_MAX
-from protocols.verification.probation import Worked
-from protocols.verification.words import digest
-from swarm.collective.holder import History, Holder, member_name
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import NonFiniteError
-from swarm.learner.learner import Learner, TrainedBatch
-from swarm.learner.task import Task
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.protocols.verification.audit import KEPT_MAX
+from murmura.protocols.verification.probation import Worked
+from murmura.protocols.verification.words import digest
+from murmura.swarm.collective.holder import History, Holder, member_name
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.task import Task
 
 WORKED: Final = "worked"
 ROUNDS_MAX: Final = 4

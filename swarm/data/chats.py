@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, Literal, TextIO, TypeAlias
 
-from protocols.run import TurnsSpec
-from swarm.data.errors import UnreadableError
-from swarm.data.formats import Format
-from swarm.data.tables import ROWS_WITHOUT, Lines, csv_rows, json_rows, jsonl_rows
+from murmura.protocols.run import TurnsSpec
+from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.formats import Format
+from murmura.swarm.data.tables import ROWS_WITHOUT, Lines, csv_rows, json_rows, jsonl_rows
 
 ANSWER: Final = "\x02"
 """Begins what a model is to learn, in the text of a run on conversations."""

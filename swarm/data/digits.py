@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from swarm.data.errors import DataError
-from swarm.data.images import Images, checked
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.images import Images, checked
 
 
 def read_digits() -> Images:

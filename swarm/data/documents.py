@@ -20,15 +20,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from protocols.run import TurnsSpec
-from swarm.data.chats import chat_texts
-from swarm.data.encodings import encodings_of, ways_to_read
-from swarm.data.errors import MEMORY_SHARE, DataError, TooLargeError, UnreadableError
-from swarm.data.formats import HEAD_BYTES, Format, format_of, opened
-from swarm.data.parser_process import Parser
-from swarm.data.parsers import READERS
-from swarm.data.places import files_of, taken_literally
-from swarm.data.tables import csv_texts, jsonl_texts
+from murmura.protocols.run import TurnsSpec
+from murmura.swarm.data.chats import chat_texts
+from murmura.swarm.data.encodings import encodings_of, ways_to_read
+from murmura.swarm.data.errors import MEMORY_SHARE, DataError, TooLargeError, UnreadableError
+from murmura.swarm.data.formats import HEAD_BYTES, Format, format_of, opened
+from murmura.swarm.data.parser_process import Parser
+from murmura.swarm.data.parsers import READERS
+from murmura.swarm.data.places import files_of, taken_literally
+from murmura.swarm.data.tables import csv_texts, jsonl_texts
 
 _BLOCK: Final = 1 << 16
 _END: Final = b"\0"

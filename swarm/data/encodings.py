@@ -8,7 +8,7 @@ from __future__ import annotations
 import codecs
 from typing import Final, get_args
 
-from protocols.run.data import CodePage
+from murmura.protocols.run.data import CodePage
 
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, Final, Literal, TypeAlias, cast
 
-from swarm.data.encodings import encodings_of
-from swarm.data.errors import UnreadableError
+from murmura.swarm.data.encodings import encodings_of
+from murmura.swarm.data.errors import UnreadableError
 
 Format: TypeAlias = Literal["plain", "csv", "jsonl", "json", "html", "docx", "pdf", "parquet"]
 

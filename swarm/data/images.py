@@ -11,7 +11,7 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from swarm.data.errors import DataError
+from murmura.swarm.data.errors import DataError
 
 BYTES_MAX: Final = 8 << 30
 """Unpacked. A file of a few kilobytes can unpack to anything."""

@@ -22,15 +22,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, BinaryIO, Final
 
-from swarm.data.errors import UnreadableError
-from swarm.data.formats import Format, opened
-from swarm.data.parsers import READERS
+from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.formats import Format, opened
+from murmura.swarm.data.parsers import READERS
 
 MEMORY_MAX: Final = 1 << 30
 """Bytes. The largest documents that people write take some hundred megabytes."""
 FILE_CPU_S: Final = 600.0
 """Of computing, for one file: a thousand pages take a minute on a slow machine. No reader is known to need more on purpose."""
-_COMMAND: Final = (sys.executable, "-P", "-m", "swarm.data.parser_process")
+_COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.data.parser_process")
 _FRAME: Final = struct.Struct("<cI")
 _TEXT, _END, _PROBLEM = b"t", b"e", b"p"
 _PR_SET_PDEATHSIG: Final = 1

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Final
 from xml.parsers import expat
 
-from swarm.data.encodings import declared, encodings_of
-from swarm.data.errors import UnreadableError
-from swarm.data.tables import no_column
+from murmura.swarm.data.encodings import declared, encodings_of
+from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.tables import no_column
 
 _BLOCK: Final = 1 << 16
 _HTML_MAX: Final = 32 << 20

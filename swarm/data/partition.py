@@ -9,7 +9,7 @@ import random
 from collections.abc import Sequence
 from typing import Literal, TypeAlias
 
-from swarm.data.errors import DataError
+from murmura.swarm.data.errors import DataError
 
 Kind: TypeAlias = Literal["iid", "dirichlet"]
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from swarm.data.errors import DataError
+from murmura.swarm.data.errors import DataError
 
 _GLOB_CHARACTERS: Final = frozenset("*?[")
 

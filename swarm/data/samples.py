@@ -9,8 +9,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from swarm.data.images import Images
-from swarm.data.partition import held_out_split
+from murmura.swarm.data.images import Images
+from murmura.swarm.data.partition import held_out_split
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,8 +18,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from protocols.frames import TensorSpec
-from swarm.data.errors import DataError
+from murmura.protocols.frames import TensorSpec
+from murmura.swarm.data.errors import DataError
 
 _COUNTER: Final = struct.Struct("<QQQ")
 _NEGATIVE: Final = struct.Struct("<f")

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, TextIO
 
-from swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import UnreadableError
 
 LINE_MAX: Final = 16 << 20
 """Characters in one line or cell: a long book, and what one row may take of memory."""

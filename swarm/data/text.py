@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from protocols.run import ChatsSpec, DocumentsSpec, TextSpec
-from swarm.data.documents import Documents, read_documents
-from swarm.data.errors import MEMORY_SHARE, DataError, TooLargeError
-from swarm.data.places import files_of
-from swarm.data.places import is_within as is_within  # where callers have always found it
+from murmura.protocols.run import ChatsSpec, DocumentsSpec, TextSpec
+from murmura.swarm.data.documents import Documents, read_documents
+from murmura.swarm.data.errors import MEMORY_SHARE, DataError, TooLargeError
+from murmura.swarm.data.places import files_of
+from murmura.swarm.data.places import is_within as is_within  # where callers have always found it
 
 _BINARY_PROBE_BYTES: Final = 8192
 """A file with a zero byte this early is not text (the rule git uses)."""

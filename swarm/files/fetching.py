@@ -15,15 +15,15 @@ from typing import Final
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from swarm.calls import Caller
-from swarm.files.manifests import FILES_SERVICE, VERSION, check_file_untrusted
-from swarm.hosting.compute import ComputeThread
-from swarm.state.chunks import ChunkFetch, FetchError
-from swarm.state.fetch import FetchPlan
-from swarm.state.files import PARTIAL_SUFFIX
-from swarm.state.manifest import Manifest
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import Caller
+from murmura.swarm.files.manifests import FILES_SERVICE, VERSION, check_file_untrusted
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.chunks import ChunkFetch, FetchError
+from murmura.swarm.state.fetch import FetchPlan
+from murmura.swarm.state.files import PARTIAL_SUFFIX
+from murmura.swarm.state.manifest import Manifest
 
 _READ_BYTES: Final = 1 << 20
 

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import trio
 
-from protocols.schema import encode
-from protocols.state_calls import StateCall, StateReply, state_call_untrusted
-from swarm.calls import Answer, Incoming, Refusal
-from swarm.files.manifests import manifest_of
-from swarm.state.chunks import as_bytes_tensor
-from swarm.state.manifest import Manifest
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import StateCall, StateReply, state_call_untrusted
+from murmura.swarm.calls import Answer, Incoming, Refusal
+from murmura.swarm.files.manifests import manifest_of
+from murmura.swarm.state.chunks import as_bytes_tensor
+from murmura.swarm.state.manifest import Manifest
 
 
 @dataclass(frozen=True, slots=True)

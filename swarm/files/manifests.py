@@ -6,8 +6,8 @@ import hashlib
 from pathlib import Path
 from typing import Final
 
-from protocols.errors import RemoteProtocolError
-from swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec
 
 FILES_SERVICE: Final = "files"
 """Speaks as `protocols.state_calls` says, with a file's hash in hex as the part's name."""

@@ -25,9 +25,9 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError
-from protocols.gossip.settings import GossipSpec
-from swarm.gossip.table import Table
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.swarm.gossip.table import Table
 
 EPS: Final = 1e-12
 """Relative to the target variance: only keeps a quotient of two tiny numbers finite."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.gossip.settings import GossipSpec
-from swarm.gossip.load import load
-from swarm.mode_info import MERGED, Metric, ModeInfo
-from swarm.units import Unit
-from swarm.whole_model.forecast import forecast
-from swarm.whole_model.info import check_data, check_wishes
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.swarm.gossip.load import load
+from murmura.swarm.mode_info import MERGED, Metric, ModeInfo
+from murmura.swarm.units import Unit
+from murmura.swarm.whole_model.forecast import forecast
+from murmura.swarm.whole_model.info import check_data, check_wishes
 
 MODE: Final = "gossip"
 MODEL: Final = "model"
@@ -19,12 +19,12 @@ MODEL: Final = "model"
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a whole model on every peer, averaged with those of neighbours; nobody waits for anybody",
-    build="swarm.gossip.mode:GossipMode",
+    build="murmura.swarm.gossip.mode:GossipMode",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "neighbours_live", "pushes_taken"),
         *("averages", "scale_median", "scale_max", "models_refused", "partition", "waiting_for"),
     ),
-    measure="swarm.learner.measure:measure",
+    measure="murmura.swarm.learner.measure:measure",
     takes_device=True,
     metrics=(
         Metric(
@@ -51,7 +51,7 @@ INFO: Final = ModeInfo(
     load=load,
     nodes_to_start=lambda run: run.settings(GossipSpec).neighbours_to_start + 1,
     checkpoint_parts=lambda run: (MODEL,),
-    check_start="swarm.gossip.start:check_start",
+    check_start="murmura.swarm.gossip.start:check_start",
     options={
         "consensus": "write the mean of the neighbours' newest models and our own instead of our own",
         **MERGED,

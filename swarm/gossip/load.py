@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from protocols.frames import DTYPE_BYTES
-from protocols.gossip.settings import GossipSpec
-from protocols.run import RunSpec
-from swarm.mode_info import StepLoad
-from swarm.whole_model.forecast import trained_numbers
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import StepLoad
+from murmura.swarm.whole_model.forecast import trained_numbers
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:

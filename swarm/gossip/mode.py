@@ -13,20 +13,20 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.gossip.settings import GossipSpec
-from swarm.gossip.arithmetic import Averaging
-from swarm.gossip.info import MODE, MODEL
-from swarm.gossip.models import Models
-from swarm.gossip.peer import GossipHooks, GossipPeer
-from swarm.learner.learner import TrainedBatch
-from swarm.learner.task import Batches, Evaluation, Task
-from swarm.mode import ExportRefusedError, RunContext
-from swarm.models.classifier import peer_seed
-from swarm.resources import Resources
-from swarm.state.part import Part
-from swarm.whole_model.mode import WholeModelMode
-from swarm.whole_model.own_model import OwnModel
-from swarm.whole_model.own_note import OwnNote
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.swarm.gossip.arithmetic import Averaging
+from murmura.swarm.gossip.info import MODE, MODEL
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.gossip.peer import GossipHooks, GossipPeer
+from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.task import Batches, Evaluation, Task
+from murmura.swarm.mode import ExportRefusedError, RunContext
+from murmura.swarm.models.classifier import peer_seed
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.part import Part
+from murmura.swarm.whole_model.mode import WholeModelMode
+from murmura.swarm.whole_model.own_model import OwnModel
+from murmura.swarm.whole_model.own_note import OwnNote
 
 log = logging.getLogger(__name__)
 

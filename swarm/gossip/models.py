@@ -11,14 +11,14 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from protocols.gossip.pushes import ModelLayout
-from protocols.gossip.settings import GossipSpec
-from protocols.ids import PeerID
-from swarm.gossip.arithmetic import Averaging, Moments, average_, moments
-from swarm.gossip.info import MODEL
-from swarm.gossip.table import Table
-from swarm.learner.learner import Learner
-from swarm.state.snapshot import Snapshot
+from murmura.protocols.gossip.pushes import ModelLayout
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.ids import PeerID
+from murmura.swarm.gossip.arithmetic import Averaging, Moments, average_, moments
+from murmura.swarm.gossip.info import MODEL
+from murmura.swarm.gossip.table import Table
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.state.snapshot import Snapshot
 
 
 @dataclass(slots=True)

@@ -18,16 +18,16 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     Left,
     LookForContacts,
     Send,
     Trained,
 )
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits, TensorSpec
-from protocols.gossip.events import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits, TensorSpec
+from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
     AskOffer,
@@ -51,8 +51,8 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.gossip import Gossip
-from protocols.gossip.messages import (
+from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.messages import (
     Leaving,
     ModelOffer,
     OfferWanted,
@@ -62,9 +62,9 @@ from protocols.gossip.messages import (
     encode_message,
     signed_bytes,
 )
-from protocols.ids import PeerID
-from protocols.state_calls import STATE_SERVICE
-from swarm.calls import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
     CallError,
@@ -72,19 +72,19 @@ from swarm.calls import (
     Refusal,
     WireTensor,
 )
-from swarm.calls.endpoints import Endpoint
-from swarm.gossip.arithmetic import Averaging
-from swarm.gossip.info import MODEL
-from swarm.gossip.models import Models
-from swarm.gossip.models import Received as ReceivedModel
-from swarm.learner.learner import TrainedBatch
-from swarm.learner.task import Evaluation
-from swarm.mode import RunContext
-from swarm.resources import Resources
-from swarm.state.snapshot import Snapshot, expected_specs
-from swarm.state.transfer import Fetch, FetchError, Snapshots
-from swarm.tensors.wire import from_wire, to_wire
-from swarm.whole_model.peer import HEADER_BYTES, SHORT, Hooks, WholeModelPeer
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.gossip.arithmetic import Averaging
+from murmura.swarm.gossip.info import MODEL
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.gossip.models import Received as ReceivedModel
+from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.snapshot import Snapshot, expected_specs
+from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
+from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.whole_model.peer import HEADER_BYTES, SHORT, Hooks, WholeModelPeer
 
 log = logging.getLogger(__name__)
 

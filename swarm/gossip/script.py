@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.gossip.mode import GossipMode
-from swarm.gossip.models import Models
-from swarm.gossip.peer import GossipPeer
-from swarm.learner.learner import TrainedBatch
-from swarm.learner.script import Company
-from swarm.learner.task import Evaluation
-from swarm.whole_model.script import ScriptMode
+from murmura.swarm.gossip.mode import GossipMode
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.gossip.peer import GossipPeer
+from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.script import Company
+from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.whole_model.script import ScriptMode
 
 
 class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from protocols.frames import TensorSpec
-from protocols.run import RunSpec
-from swarm.data.errors import DataError
-from swarm.hosting.module import HostedModule
-from swarm.learner.task import open_task
-from swarm.state.checkpoint import Checkpoint
-from swarm.state.initial import check_whole
-from swarm.state.snapshot import expected_specs
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.initial import check_whole
+from murmura.swarm.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

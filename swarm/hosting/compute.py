@@ -24,10 +24,10 @@ from typing import Any, Final, TypeVar, cast
 import outcome
 import trio
 
-from protocols.errors import LocalProtocolError
-from swarm.hosting.batching import BatchQueue, Task
-from swarm.hosting.errors import BusyError, ClosedError
-from swarm.hosting.threads import load_torch
+from murmura.protocols.errors import LocalProtocolError
+from murmura.swarm.hosting.batching import BatchQueue, Task
+from murmura.swarm.hosting.errors import BusyError, ClosedError
+from murmura.swarm.hosting.threads import load_torch
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 import torch
 from torch import nn
 
-from swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.errors import DeviceError
 
 
 def find_device(wanted: str) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
-from swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.errors import NonFiniteError
 
 
 def is_finite(values: Tensor) -> bool:

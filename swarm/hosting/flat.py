@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
-from swarm.hosting.schedule import is_decayed
+from murmura.swarm.hosting.schedule import is_decayed
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,12 +17,12 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
-from protocols.errors import LocalProtocolError
-from protocols.run import OptimizerSpec
-from swarm.hosting.errors import NonFiniteError
-from swarm.hosting.finite import largest, require_finite
-from swarm.hosting.flat import FlatLayout
-from swarm.hosting.optimizers import MakeOptimizer, optimizer_of
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.run import OptimizerSpec
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.finite import largest, require_finite
+from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.hosting.optimizers import MakeOptimizer, optimizer_of
 
 PARAMETERS: Final = "parameters"
 BUFFERS: Final = "buffers"

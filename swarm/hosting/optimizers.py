@@ -14,8 +14,8 @@ from typing import Any, Protocol, TypeAlias, assert_never
 import torch
 from torch import Tensor
 
-from protocols.run import AdamWSpec, OptimizerSpec, SgdSpec
-from swarm.hosting.torch_state import STEP, state_form
+from murmura.protocols.run import AdamWSpec, OptimizerSpec, SgdSpec
+from murmura.swarm.hosting.torch_state import STEP, state_form
 
 
 class FlatOptimizer(Protocol):

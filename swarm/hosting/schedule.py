@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from protocols.run.optimizer import ScheduleSpec
+from murmura.protocols.run.optimizer import ScheduleSpec
 
 
 def learning_rate(spec: ScheduleSpec, *, step: int, steps: int) -> float:

@@ -17,14 +17,14 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
-from protocols.run.model import LoraSpec
-from protocols.schema import SchemaError, decode
-from swarm.data.errors import DataError
-from swarm.huggingface.extra import needs_extra
-from swarm.huggingface.folder import read_json
-from swarm.huggingface.hub import find_fetched, is_hub_name, name_of
-from swarm.models.initial import fill_uniform
-from swarm.state.files import replacing, write_all
+from murmura.protocols.run.model import LoraSpec
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.huggingface.folder import read_json
+from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
+from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.state.files import replacing, write_all
 
 if TYPE_CHECKING:
     from peft import LoraConfig

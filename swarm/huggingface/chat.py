@@ -10,11 +10,11 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-from protocols.run import TurnsSpec
-from protocols.schema import encode
-from swarm.data.errors import DataError
-from swarm.huggingface.extra import needs_extra, quietly
-from swarm.huggingface.folder import end_of_text, read_json
+from murmura.protocols.run import TurnsSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.extra import needs_extra, quietly
+from murmura.swarm.huggingface.folder import end_of_text, read_json
 
 TEMPLATE: Final = "chat_template.jinja"
 _BODY: Final = """\

@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.run import HuggingFaceSpec
-from swarm.data.errors import DataError
-from swarm.huggingface.extra import needs_extra
-from swarm.huggingface.folder import CONFIG, read_json
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.huggingface.folder import CONFIG, read_json
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig

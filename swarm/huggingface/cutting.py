@@ -16,12 +16,12 @@ import torch
 from safetensors import SafetensorError, safe_open
 from torch import Tensor, nn
 
-from swarm.data.errors import DataError
-from swarm.huggingface.config import open_config
-from swarm.huggingface.extra import needs_extra
-from swarm.huggingface.folder import weights_among
-from swarm.huggingface.network import PREFIX, CausalLm, bare, build_whole
-from swarm.models.cut import Cut, cut_of
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.huggingface.folder import weights_among
+from murmura.swarm.huggingface.network import PREFIX, CausalLm, bare, build_whole
+from murmura.swarm.models.cut import Cut, cut_of
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig

@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from protocols.run.files import NamedFile, digest_of
-from swarm.data.errors import DataError
+from murmura.protocols.run.files import NamedFile, digest_of
+from murmura.swarm.data.errors import DataError
 
 CONFIG: Final = "config.json"
 TOKENIZER: Final = "tokenizer.json"

@@ -7,10 +7,10 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from swarm.data.errors import DataError
-from swarm.huggingface.extra import needs_extra, quietly
-from swarm.huggingface.folder import folder_of
-from swarm.state.files import PARTIAL_SUFFIX
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.extra import needs_extra, quietly
+from murmura.swarm.huggingface.folder import folder_of
+from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 
 @needs_extra()

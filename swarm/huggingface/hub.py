@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 from typing import Final
 
-from swarm.data.errors import DataError
-from swarm.huggingface.extra import needs_extra
-from swarm.huggingface.folder import FILES, GGUF_SUFFIX
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.huggingface.folder import FILES, GGUF_SUFFIX
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 

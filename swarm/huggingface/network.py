@@ -11,15 +11,15 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
-from protocols.run import HuggingFaceSpec
-from swarm.data.errors import DataError
-from swarm.huggingface.adapters import add_adapters
-from swarm.huggingface.config import open_config
-from swarm.huggingface.extra import needs_extra, quietly
-from swarm.huggingface.folder import has_weights, weights_among
-from swarm.models.contract import StageModule
-from swarm.models.cut import Cut
-from swarm.models.initial import fill_uniform
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import add_adapters
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.extra import needs_extra, quietly
+from murmura.swarm.huggingface.folder import has_weights, weights_among
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.models.initial import fill_uniform
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig
@@ -86,7 +86,7 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     if cut.is_first and cut.is_last:
         module = build_whole(folder, seed=seed, tied=spec.tied)
     else:
-        from swarm.huggingface.cutting import build_cut
+        from murmura.swarm.huggingface.cutting import build_cut
 
         module = build_cut(folder, cut, seed=seed)
     if spec.lora is not None:

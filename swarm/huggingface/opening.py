@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 import torch
 
-from protocols.run import HuggingFaceSpec, TextSpec
-from protocols.run.files import digest_of
-from protocols.run.model import LoraSpec
-from swarm.data.errors import DataError
-from swarm.huggingface.adapters import add_adapters, linear_layers
-from swarm.huggingface.config import check_spec, counts_of, open_config
-from swarm.huggingface.folder import check_files, files_in, weights_among
-from swarm.huggingface.network import bare, count_parameters
-from swarm.huggingface.tokens import run_tokens
+from murmura.protocols.run import HuggingFaceSpec, TextSpec
+from murmura.protocols.run.files import digest_of
+from murmura.protocols.run.model import LoraSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
+from murmura.swarm.huggingface.config import check_spec, counts_of, open_config
+from murmura.swarm.huggingface.folder import check_files, files_in, weights_among
+from murmura.swarm.huggingface.network import bare, count_parameters
+from murmura.swarm.huggingface.tokens import run_tokens
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig

@@ -10,16 +10,16 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from protocols.run import HuggingFaceSpec, TurnsSpec
-from protocols.schema import encode
-from swarm.data.errors import DataError
-from swarm.huggingface.adapters import ADAPTER_CONFIG, merged, save_adapters
-from swarm.huggingface.chat import TEMPLATE, has_template, template_of
-from swarm.huggingface.config import open_config
-from swarm.huggingface.extra import quietly
-from swarm.huggingface.folder import CONFIG, read_json, small_files_among
-from swarm.huggingface.network import PREFIX, bare, build_whole
-from swarm.state.files import replacing, write_all
+from murmura.protocols.run import HuggingFaceSpec, TurnsSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, merged, save_adapters
+from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.extra import quietly
+from murmura.swarm.huggingface.folder import CONFIG, read_json, small_files_among
+from murmura.swarm.huggingface.network import PREFIX, bare, build_whole
+from murmura.swarm.state.files import replacing, write_all
 
 ABOUT: Final = "murmura.json"
 """Which run the model comes from, beside what other programs read."""

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Final
 import torch
 from torch import nn
 
-from protocols.run import TurnsSpec
-from protocols.schema import SchemaError, decode
-from swarm.data.errors import DataError
-from swarm.hosting.device import device_of
-from swarm.huggingface.adapters import ADAPTER_CONFIG, load_adapters, merged
-from swarm.huggingface.folder import end_of_text, read_json
-from swarm.huggingface.network import CausalLm, build_whole
-from swarm.huggingface.saving import ABOUT
-from swarm.huggingface.tokens import open_tokenizer
-from swarm.state.text_model import TEMPERATURE, drawn
+from murmura.protocols.run import TurnsSpec
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import device_of
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, load_adapters, merged
+from murmura.swarm.huggingface.folder import end_of_text, read_json
+from murmura.swarm.huggingface.network import CausalLm, build_whole
+from murmura.swarm.huggingface.saving import ABOUT
+from murmura.swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.state.text_model import TEMPERATURE, drawn
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

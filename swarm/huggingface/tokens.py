@@ -17,13 +17,13 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeAlias, cast
 
-from protocols.run import ChatsSpec, TextSpec
-from swarm.data.chats import ANSWER, ANSWER_END
-from swarm.data.errors import DataError
-from swarm.data.text import END_OF_FILE, read_run_text
-from swarm.huggingface.extra import needs_extra
-from swarm.huggingface.folder import TOKENIZER, end_of_text
-from swarm.state.files import replacing, write_all
+from murmura.protocols.run import ChatsSpec, TextSpec
+from murmura.swarm.data.chats import ANSWER, ANSWER_END
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.text import END_OF_FILE, read_run_text
+from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.huggingface.folder import TOKENIZER, end_of_text
+from murmura.swarm.state.files import replacing, write_all
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -13,8 +13,8 @@ from collections.abc import Collection
 import torch
 from torch import Tensor
 
-from swarm.learner.identity import Named
-from swarm.learner.script import VectorLearner
+from murmura.swarm.learner.identity import Named
+from murmura.swarm.learner.script import VectorLearner
 
 
 class AttachedLearner(VectorLearner):

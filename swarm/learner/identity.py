@@ -16,9 +16,9 @@ import msgpack
 import torch
 from torch import Tensor, nn
 
-from protocols.run import ScriptModelSpec
-from protocols.run.model import TENSOR_LINES_MAX, TENSOR_NAME_MAX
-from swarm.tensors.wire import bytes_of
+from murmura.protocols.run import ScriptModelSpec
+from murmura.protocols.run.model import TENSOR_LINES_MAX, TENSOR_NAME_MAX
+from murmura.swarm.tensors.wire import bytes_of
 
 Shape: TypeAlias = tuple[int, ...]
 Named: TypeAlias = list[tuple[str, Tensor]]

@@ -10,12 +10,12 @@ from dataclasses import dataclass, replace
 import torch
 from torch import Tensor
 
-from protocols.run import RunSpec
-from swarm.hosting.device import precision
-from swarm.hosting.module import HostedModule
-from swarm.hosting.schedule import learning_rate
-from swarm.learner.sample import Turns
-from swarm.learner.task import Batch, Batches, Evaluation, Task
+from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.device import precision
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.learner.sample import Turns
+from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task
 
 log = logging.getLogger(__name__)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from protocols.run import RunSpec
-from swarm.hosting.device import describe_device, find_device
-from swarm.learner.learner import Learner
-from swarm.learner.task import Batch, Batches, open_task
-from swarm.measuring import Measured, rate
+from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.device import describe_device, find_device
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Batch, Batches, open_task
+from murmura.swarm.measuring import Measured, rate
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:

@@ -8,9 +8,9 @@ from typing import Any
 
 from torch import Tensor
 
-from protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
-from swarm.data.errors import DataError
-from swarm.state.export import write_tensors
+from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.state.export import write_tensors
 
 
 def save_model(
@@ -27,7 +27,7 @@ def save_model(
       merge: write the whole model also where adapters are trained.
     """
     if isinstance(run.model, HuggingFaceSpec):
-        from swarm.huggingface.saving import save_folder
+        from murmura.swarm.huggingface.saving import save_folder
 
         turns = run.data.turns if isinstance(run.data, ChatsSpec) else None
         return save_folder(path, run.model, parameters, about, merge=merge, turns=turns)

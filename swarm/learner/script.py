@@ -26,11 +26,11 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.run import ScriptModelSpec
-from swarm.hosting.flat import Piece
-from swarm.hosting.torch_state import fresh_state
-from swarm.learner.learner import TrainedBatch
-from swarm.learner.task import Batch, Evaluation
+from murmura.protocols.run import ScriptModelSpec
+from murmura.swarm.hosting.flat import Piece
+from murmura.swarm.hosting.torch_state import fresh_state
+from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.task import Batch, Evaluation
 
 WITHOUT_END: Final = (1 << 62) - 1
 """Steps of a run whose scripts decide when they have trained enough."""

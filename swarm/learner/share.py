@@ -8,13 +8,13 @@ from typing import Final
 
 import msgpack
 
-from protocols.claims import choose_partition
-from protocols.frames import number_untrusted
-from protocols.ids import PeerID
-from protocols.ports import DirectoryRecord
-from swarm.learner.learner import Learner
-from swarm.learner.task import Batches, Task
-from swarm.presence import Presence
+from murmura.protocols.claims import choose_partition
+from murmura.protocols.frames import number_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import DirectoryRecord
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Batches, Task
+from murmura.swarm.presence import Presence
 
 log = logging.getLogger(__name__)
 

@@ -22,27 +22,34 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from protocols.run import ChatsSpec, DigitsSpec, HuggingFaceSpec, ImagesSpec, RunSpec, TextSpec
-from protocols.run.model import LayeredModelSpec
-from swarm.data.chats import question_in
-from swarm.data.digits import read_digits
-from swarm.data.errors import DataError
-from swarm.data.images import read_images
-from swarm.data.partition import partition
-from swarm.data.samples import Samples, Split, standardised
-from swarm.data.sequences import Dataset, TokenBatch
-from swarm.data.text import read_run_text
-from swarm.hosting.device import device_of
-from swarm.learner.sample import Sample, beginning, write_sample
-from swarm.models.classifier import SampleShape
-from swarm.models.contract import StageModule
-from swarm.models.registry import build_stage, build_whole
-from swarm.state.text_model import TextModel
+from murmura.protocols.run import (
+    ChatsSpec,
+    DigitsSpec,
+    HuggingFaceSpec,
+    ImagesSpec,
+    RunSpec,
+    TextSpec,
+)
+from murmura.protocols.run.model import LayeredModelSpec
+from murmura.swarm.data.chats import question_in
+from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.images import read_images
+from murmura.swarm.data.partition import partition
+from murmura.swarm.data.samples import Samples, Split, standardised
+from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.hosting.device import device_of
+from murmura.swarm.learner.sample import Sample, beginning, write_sample
+from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.registry import build_stage, build_whole
+from murmura.swarm.state.text_model import TextModel
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
 
-    from swarm.huggingface.network import CausalLm
+    from murmura.swarm.huggingface.network import CausalLm
 
 _EVALUATED_AT_ONCE: Final = 1024
 _QUESTION_WITHIN: Final = 1 << 14
@@ -131,7 +138,7 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
     """
     data = run.data
     if isinstance(data, TextSpec) and isinstance(run.model, HuggingFaceSpec):
-        from swarm.huggingface.opening import open_tokens
+        from murmura.swarm.huggingface.opening import open_tokens
 
         return TextTask(run, open_tokens(run.model, data, path=path, kept_in=kept_in))
     if isinstance(data, TextSpec):
@@ -298,7 +305,7 @@ class TextTask:
         module.eval()
         try:
             if isinstance(self._spec, HuggingFaceSpec):
-                from swarm.huggingface.text_model import writer_of
+                from murmura.swarm.huggingface.text_model import writer_of
 
                 writer = writer_of(cast("CausalLm", module), Path(self._spec.folder))
                 if isinstance(self._run.data, ChatsSpec):

@@ -18,10 +18,10 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from protocols.run import ByteTransformerSpec
-from swarm.models.contract import StageModule
-from swarm.models.cut import Cut, cut_of
-from swarm.models.initial import fill_uniform
+from murmura.protocols.run import ByteTransformerSpec
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.cut import Cut, cut_of
+from murmura.swarm.models.initial import fill_uniform
 
 VOCABULARY: Final = 256
 _ROTARY_BASE: Final = 10_000.0

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 import torch
 from torch import nn
 
-from protocols.ids import PeerID
-from swarm.models.initial import fill_uniform
+from murmura.protocols.ids import PeerID
+from murmura.swarm.models.initial import fill_uniform
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from torch import Tensor, nn
 
-from swarm.models.cut import Cut
+from murmura.swarm.models.cut import Cut
 
 
 class StageModule(nn.Module):

@@ -11,8 +11,8 @@ from typing import cast
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from protocols.run import ConvnetSpec
-from swarm.models.classifier import SampleShape, build_quietly, fill_for_relu
+from murmura.protocols.run import ConvnetSpec
+from murmura.swarm.models.classifier import SampleShape, build_quietly, fill_for_relu
 
 
 class Block(nn.Module):

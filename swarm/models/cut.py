@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from protocols.errors import LocalProtocolError
-from protocols.run import HuggingFaceSpec
-from protocols.run.model import LayeredModelSpec
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.model import LayeredModelSpec
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ from typing import cast
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from protocols.run import MlpSpec
-from swarm.models.classifier import SampleShape, build_quietly, fill_for_relu
+from murmura.protocols.run import MlpSpec
+from murmura.swarm.models.classifier import SampleShape, build_quietly, fill_for_relu
 
 
 class Mlp(nn.Module):

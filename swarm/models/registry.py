@@ -14,24 +14,24 @@ from typing import Final, TypeAlias, cast
 
 from torch import nn
 
-from protocols.run.model import (
+from murmura.protocols.run.model import (
     ConvnetSpec,
     InstalledModelSpec,
     LayeredModelSpec,
     MlpSpec,
     ModelSpec,
 )
-from swarm.models import byte_transformer, convnet, mlp
-from swarm.models.classifier import SampleShape
-from swarm.models.contract import BuildStage, StageModule
-from swarm.models.cut import cut_for
+from murmura.swarm.models import byte_transformer, convnet, mlp
+from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.contract import BuildStage, StageModule
+from murmura.swarm.models.cut import cut_for
 
 ENTRY_POINT_GROUP: Final = "murmura.models"
 
 BuildInstalled: TypeAlias = Callable[[InstalledModelSpec, SampleShape, int], nn.Module]
 
 _BUILT_IN: Final[dict[str, BuildStage]] = {"byte-transformer": byte_transformer.build}
-_OF_EXTRAS: Final = {"huggingface": ("swarm.huggingface.network", "build")}
+_OF_EXTRAS: Final = {"huggingface": ("murmura.swarm.huggingface.network", "build")}
 """Kind -> module and function, imported when a run wants it."""
 
 

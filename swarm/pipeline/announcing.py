@@ -7,16 +7,16 @@ from typing import Final
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.pipeline.messages import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.pipeline.messages import (
     Announcement,
     decode_announcement_untrusted,
     encode_announcement,
 )
-from protocols.ports import Host
-from protocols.records import run_key
-from swarm.calls import Guard
+from murmura.protocols.ports import Host
+from murmura.protocols.records import run_key
+from murmura.swarm.calls import Guard
 
 ANNOUNCEMENTS_TOPIC: Final = "rumours"
 

@@ -8,15 +8,15 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.averaging.codecs import CODECS, Codec, Int8
-from swarm.calls import WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.pipeline.shapes import BLOCK, as_sent
-from swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.shapes import BLOCK, as_sent
+from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
 
 _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import trio
 
-from protocols.pipeline.events import Event, ReduceFailed, ReduceFinished, StartReduce
-from protocols.pipeline.view import Record
-from swarm.hosting.compute import ComputeThread
-from swarm.pipeline.reduction import ReducedGradient, Reduction, ReductionFailedError
-from swarm.pipeline.stage_state import StageState
+from murmura.protocols.pipeline.events import Event, ReduceFailed, ReduceFinished, StartReduce
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.reduction import ReducedGradient, Reduction, ReductionFailedError
+from murmura.swarm.pipeline.stage_state import StageState
 
 log = logging.getLogger(__name__)
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TypeVar
 
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
-from swarm.data.errors import DataError
-from swarm.data.sequences import Dataset
-from swarm.data.text import read_run_text
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.data.text import read_run_text
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 
@@ -45,7 +45,7 @@ def load_dataset(
     spec = pipeline.data
     text: bytes | memoryview
     if isinstance(pipeline.model, HuggingFaceSpec):
-        from swarm.huggingface.opening import open_tokens
+        from murmura.swarm.huggingface.opening import open_tokens
 
         text = open_tokens(pipeline.model, spec, path=path, kept_in=kept_in)
     else:

@@ -9,10 +9,10 @@ from typing import Final
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.pipeline.messages import LEDGER_SERVICE
-from swarm.calls import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import LEDGER_SERVICE
+from murmura.swarm.calls import (
     Caller,
     CallError,
     CallTimeoutError,

@@ -10,16 +10,16 @@ from typing import Any, Final
 import trio
 from torch import Tensor
 
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import HuggingFaceSpec, RunSpec
-from swarm.hosting.module import PARAMETERS
-from swarm.learner.saving import save_model
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.parts import part_name, stage_specs
-from swarm.pipeline.peer import PipelinePeer
-from swarm.resources import Resources
-from swarm.state.export import export_model
-from swarm.state.transfer import Fetch, FetchError
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.learner.saving import save_model
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.parts import part_name, stage_specs
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.export import export_model
+from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 20
 """Stages commit within milliseconds of each other, so a second look usually finds them all at one step."""

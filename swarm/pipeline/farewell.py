@@ -9,11 +9,11 @@ from typing import Final
 
 import trio
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import FAREWELLS_MAX
-from protocols.pipeline.messages import LEDGER_SERVICE, Records, encode_message
-from protocols.pipeline.view import Member, Record
-from swarm.calls import CALL_FAILURES, Caller
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import FAREWELLS_MAX
+from murmura.protocols.pipeline.messages import LEDGER_SERVICE, Records, encode_message
+from murmura.protocols.pipeline.view import Member, Record
+from murmura.swarm.calls import CALL_FAILURES, Caller
 
 _FAREWELL_S: Final = 5.0
 """Who does not hear by which record we left waits for us until its own drain is over. A busy machine may be slow to

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.frames import DTYPE_BYTES
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import AdamWSpec, ByteTransformerSpec, HuggingFaceSpec, RunSpec
-from swarm.mode_info import Forecast
-from swarm.models.cut import Cut, cut_for
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.mode_info import Forecast
+from murmura.swarm.models.cut import Cut, cut_for
 
 _VOCABULARY: Final = 256
 _VECTORS: Final = 3

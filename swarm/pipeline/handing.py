@@ -11,14 +11,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.pipeline.calls import STAGE_SERVICE, FetchCall, HandedCall, Made, WorkCall
-from protocols.pipeline.settings import pipeline_of
-from protocols.replies import ErrorCode
-from protocols.run import RunSpec
-from protocols.schema import encode
-from swarm.calls import CALL_FAILURES, Answer, Caller, Refusal, WireTensor
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import STAGE_SERVICE, FetchCall, HandedCall, Made, WorkCall
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.replies import ErrorCode
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Refusal, WireTensor
 
 log = logging.getLogger(__name__)
 

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from protocols.pipeline.view import Record
-from swarm.state.part import Part
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.state.part import Part
 
 if TYPE_CHECKING:
     from torch import Tensor

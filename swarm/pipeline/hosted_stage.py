@@ -16,19 +16,19 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.view import LOSS_MAX
-from protocols.run import RunSpec
-from swarm.hosting.device import find_device, precision, room_for_more
-from swarm.hosting.errors import NonFiniteError
-from swarm.hosting.finite import require_finite
-from swarm.hosting.module import HostedModule
-from swarm.hosting.schedule import learning_rate
-from swarm.models.contract import StageModule
-from swarm.models.registry import build_stage
-from swarm.pipeline.kept import KeptForwards
-from swarm.pipeline.shapes import microbatches_of
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import LOSS_MAX
+from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.device import find_device, precision, room_for_more
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.registry import build_stage
+from murmura.swarm.pipeline.kept import KeptForwards
+from murmura.swarm.pipeline.shapes import microbatches_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,16 +6,16 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import HuggingFaceSpec, RunSpec
-from protocols.schema import SchemaError
-from swarm.mode_info import MERGED, Metric, ModeInfo, NodeOptions
-from swarm.pipeline.data import load_dataset
-from swarm.pipeline.forecast import forecast
-from swarm.pipeline.journal import last_record
-from swarm.pipeline.load import load
-from swarm.units import Unit
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.schema import SchemaError
+from murmura.swarm.mode_info import MERGED, Metric, ModeInfo, NodeOptions
+from murmura.swarm.pipeline.data import load_dataset
+from murmura.swarm.pipeline.forecast import forecast
+from murmura.swarm.pipeline.journal import last_record
+from murmura.swarm.pipeline.load import load
+from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"
 JOURNAL: Final = "records.msgpack"
@@ -37,7 +37,7 @@ def check_data(run: RunSpec, path: str) -> str:
     sha256 = pipeline_of(run).data.sha256
     unit = "bytes"
     if isinstance(run.model, HuggingFaceSpec):
-        from swarm.huggingface.cutting import check_cut
+        from murmura.swarm.huggingface.cutting import check_cut
 
         check_cut(Path(run.model.folder))
         unit = "tokens"
@@ -81,13 +81,13 @@ def nodes_to_start(run: RunSpec) -> int:
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a model cut in stages, each held by several peers; all share every optimizer step (SWARM)",
-    build="swarm.pipeline.mode:PipelineMode",
+    build="murmura.swarm.pipeline.mode:PipelineMode",
     shown=(
         *("stage", "step", "steps", "loss", "held_out_loss", "tokens_per_second"),
         *("members_by_stage", "waiting_for", "data_problem", "journal_problem"),
     ),
     takes_device=True,
-    measure="swarm.pipeline.measure:measure",
+    measure="murmura.swarm.pipeline.measure:measure",
     metrics=(
         Metric(key="tokens_per_second", help="Tokens that the whole run trains on."),
         Metric(
@@ -138,6 +138,6 @@ INFO: Final = ModeInfo(
     last_members=last_members,
     waits_for=waits_for,
     checkpoint_parts=checkpoint_parts,
-    check_start="swarm.pipeline.start:check_start",
+    check_start="murmura.swarm.pipeline.start:check_start",
     options=MERGED,
 )

@@ -11,8 +11,8 @@ from typing import Final
 
 import msgpack
 
-from protocols.pipeline.view import Record
-from protocols.schema import decode, encode
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.schema import decode, encode
 
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 """At some 500 bytes a record more than 100,000 steps; then the older half is dropped."""

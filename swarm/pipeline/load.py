@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from protocols.frames import DTYPE_BYTES
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.mode_info import StepLoad
-from swarm.pipeline.forecast import forecast
-from swarm.pipeline.shapes import as_sent, output_spec
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import StepLoad
+from murmura.swarm.pipeline.forecast import forecast
+from murmura.swarm.pipeline.shapes import as_sent, output_spec
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:

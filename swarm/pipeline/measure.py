@@ -9,11 +9,11 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.measuring import Measured, rate
-from swarm.pipeline.hosted_stage import HostedStage, open_stage
-from swarm.pipeline.shapes import input_spec, target_spec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.measuring import Measured, rate
+from murmura.swarm.pipeline.hosted_stage import HostedStage, open_stage
+from murmura.swarm.pipeline.shapes import input_spec, target_spec
 
 _STEPS: Final = 2
 """The first one takes memory for the optimizer."""

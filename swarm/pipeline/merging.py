@@ -8,14 +8,14 @@ from typing import Final
 
 import trio
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.merge import Ask, Call, GiveWay, Merge, MergeEffect
-from protocols.pipeline.restart_messages import Back, Running, encode_restart
-from protocols.pipeline.term import history_of, shown
-from protocols.pipeline.view import Record
-from swarm.calls import Caller
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge, MergeEffect
+from murmura.protocols.pipeline.restart_messages import Back, Running, encode_restart
+from murmura.protocols.pipeline.term import history_of, shown
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.calls import Caller
 
 log = logging.getLogger(__name__)
 

@@ -8,40 +8,43 @@ import logging
 import random
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgpack
 import trio
 from torch import Tensor
 
-from protocols.frames import Limits
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.restart_messages import Offer
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.term import shown
-from protocols.pipeline.view import Record, is_of_history
-from protocols.schema import encode
-from swarm.calls.endpoints import Endpoint
-from swarm.data.errors import DataError
-from swarm.mode import ExportRefusedError, Progress, RunContext
-from swarm.pipeline.data import load_dataset
-from swarm.pipeline.export import export_run
-from swarm.pipeline.hooks import PeerHooks
-from swarm.pipeline.info import JOURNAL, MODE
-from swarm.pipeline.journal import Journal
-from swarm.pipeline.merging import HistoryEndsError
-from swarm.pipeline.parts import part_name
-from swarm.pipeline.peer import PipelinePeer
-from swarm.pipeline.restarting import RestartOptions, read_disk
-from swarm.pipeline.services import JOINED_MICROBATCHES, PeerOptions, limits_of, open_peer, wire_of
-from swarm.presence import Presence
-from swarm.resources import Resources
-from swarm.state.initial import InitialState
-from swarm.state.part import Part, PartFacts
-from swarm.state.transfer import FetchError
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.protocols.frames import Limits
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.term import shown
+from murmura.protocols.pipeline.view import Record, is_of_history
+from murmura.protocols.schema import encode
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.pipeline.data import load_dataset
+from murmura.swarm.pipeline.export import export_run
+from murmura.swarm.pipeline.hooks import PeerHooks
+from murmura.swarm.pipeline.info import JOURNAL, MODE
+from murmura.swarm.pipeline.journal import Journal
+from murmura.swarm.pipeline.merging import HistoryEndsError
+from murmura.swarm.pipeline.parts import part_name
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.restarting import RestartOptions, read_disk
+from murmura.swarm.pipeline.services import (
+    JOINED_MICROBATCHES,
+    PeerOptions,
+    limits_of,
+    open_peer,
+    wire_of,
+)
+from murmura.swarm.presence import Presence
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.initial import InitialState
+from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.state.transfer import FetchError
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +113,7 @@ class PipelineMode:
         return wire_of(self._peer) if self._peer is not None else {}
 
     async def run(
-        self, resources: Resources, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         context, node_options = self._context, self._context.wishes
         fresh = not self._begun or self._goes_back or self._given_up is not None
@@ -421,7 +424,7 @@ class PipelineMode:
         )
         try:
             # A pattern may name a whole machine: a node that is asked to leave does not wait for its end.
-            dataset = await trio.to_thread.run_sync(load, abandon_on_cancel=True)  # type: ignore[call-arg]
+            dataset = await trio.to_thread.run_sync(load, abandon_on_cancel=True)
         except DataError as error:
             self._data_problem = str(error)
             log.error("does not train: %s", error)

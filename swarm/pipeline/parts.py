@@ -7,11 +7,11 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from protocols.frames import TensorSpec
-from swarm.hosting.module import STEP
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.state.part import Part
-from swarm.state.snapshot import expected_specs
+from murmura.protocols.frames import TensorSpec
+from murmura.swarm.hosting.module import STEP
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.snapshot import expected_specs
 
 
 def part_name(stage: int) -> str:

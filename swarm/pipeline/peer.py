@@ -18,10 +18,10 @@ from typing import Any, Final, TypeAlias, assert_never
 
 import trio
 
-from protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.pipeline.events import (
+from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
     DiscardGradient,
@@ -40,9 +40,9 @@ from protocols.pipeline.events import (
     StopWanted,
     TallyChanged,
 )
-from protocols.pipeline.grants import Verifier, statement
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.messages import (
+from murmura.protocols.pipeline.grants import Verifier, statement
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.messages import (
     LEDGER_SERVICE,
     Announcement,
     HeldState,
@@ -51,16 +51,16 @@ from protocols.pipeline.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.pipeline.restart_messages import (
     GoBack,
     Offer,
     Running,
     decode_restart_untrusted,
 )
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.term import shown
-from protocols.pipeline.trainer import Trainer
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.term import shown
+from murmura.protocols.pipeline.trainer import Trainer
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -77,35 +77,35 @@ from protocols.pipeline.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
-from protocols.pipeline.view import Member, Record
-from protocols.ports import VerifySignature
-from protocols.run import RunSpec
-from swarm.calls import (
+from murmura.protocols.pipeline.view import Member, Record
+from murmura.protocols.ports import VerifySignature
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls import (
     Answer,
     Caller,
     Guard,
     Incoming,
     Refusal,
 )
-from swarm.data.sequences import Dataset
-from swarm.driver import Driver
-from swarm.hosting.compute import ComputeThread
-from swarm.pipeline.committing import Committing
-from swarm.pipeline.doubts import Doubts
-from swarm.pipeline.farewell import Farewell
-from swarm.pipeline.handing import Handing, room_for_parcels
-from swarm.pipeline.hooks import PeerHooks
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.merging import HistoryEndsError, Merging
-from swarm.pipeline.reduction import Reduction
-from swarm.pipeline.restarting import Restarting, RestartOptions
-from swarm.pipeline.rollback import Rollback
-from swarm.pipeline.second_opinion import SecondOpinion
-from swarm.pipeline.stage_host import HostCounters, StageHost
-from swarm.pipeline.stage_state import StageState, StateOwner
-from swarm.pipeline.trainer_shell import TrainerShell
-from swarm.state.initial import InitialState
-from swarm.state.transfer import Snapshots
+from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.driver import Driver
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.committing import Committing
+from murmura.swarm.pipeline.doubts import Doubts
+from murmura.swarm.pipeline.farewell import Farewell
+from murmura.swarm.pipeline.handing import Handing, room_for_parcels
+from murmura.swarm.pipeline.hooks import PeerHooks
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.merging import HistoryEndsError, Merging
+from murmura.swarm.pipeline.reduction import Reduction
+from murmura.swarm.pipeline.restarting import Restarting, RestartOptions
+from murmura.swarm.pipeline.rollback import Rollback
+from murmura.swarm.pipeline.second_opinion import SecondOpinion
+from murmura.swarm.pipeline.stage_host import HostCounters, StageHost
+from murmura.swarm.pipeline.stage_state import StageState, StateOwner
+from murmura.swarm.pipeline.trainer_shell import TrainerShell
+from murmura.swarm.state.initial import InitialState
+from murmura.swarm.state.transfer import Snapshots
 
 log = logging.getLogger(__name__)
 

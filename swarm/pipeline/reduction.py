@@ -18,15 +18,15 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.pipeline.calls import PartCall, call_untrusted
-from protocols.pipeline.events import StartReduce
-from protocols.pipeline.view import Ballot
-from protocols.schema import encode
-from swarm.averaging.butterfly import part_hash, part_slices, reduce_part, squared_norm
-from swarm.calls import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import PartCall, call_untrusted
+from murmura.protocols.pipeline.events import StartReduce
+from murmura.protocols.pipeline.view import Ballot
+from murmura.protocols.schema import encode
+from murmura.swarm.averaging.butterfly import part_hash, part_slices, reduce_part, squared_norm
+from murmura.swarm.calls import (
     Answer,
     Caller,
     CallError,
@@ -36,8 +36,8 @@ from swarm.calls import (
     Refusal,
     StreamClosedError,
 )
-from swarm.hosting.compute import ComputeThread
-from swarm.tensors.wire import spec_of, tensor_untrusted, to_wire
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.tensors.wire import spec_of, tensor_untrusted, to_wire
 
 T = TypeVar("T")
 

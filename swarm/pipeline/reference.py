@@ -13,12 +13,12 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import AdamWSpec, RunSpec
-from swarm.data.sequences import Dataset, TokenBatch
-from swarm.hosting.schedule import is_decayed, learning_rate
-from swarm.models.contract import StageModule
-from swarm.models.registry import build_stage
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import AdamWSpec, RunSpec
+from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.hosting.schedule import is_decayed, learning_rate
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.registry import build_stage
 
 
 @dataclass(frozen=True, slots=True)

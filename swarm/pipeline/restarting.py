@@ -14,14 +14,14 @@ from typing import Final, TypeAlias
 import trio
 from torch import Tensor
 
-from protocols.core import Tick
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID, RunID
-from protocols.pipeline.companions import Companions, decides_after
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.restart import Phase, Restart
-from protocols.pipeline.restart_events import (
+from murmura.protocols.core import Tick
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.pipeline.companions import Companions, decides_after
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.restart import Phase, Restart
+from murmura.protocols.pipeline.restart_events import (
     Begin,
     Disk,
     Effect,
@@ -34,29 +34,29 @@ from protocols.pipeline.restart_events import (
     VoteWritten,
     WriteVote,
 )
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.pipeline.restart_messages import (
     OFFERS_MAX,
     Offer,
     RestartMessage,
     encode_restart,
 )
-from protocols.pipeline.term import shown
-from protocols.pipeline.view import Member, Record
-from protocols.schema import SchemaError, decode
-from swarm.calls import Caller
-from swarm.driver import Driver
-from swarm.pipeline.info import JOURNAL
-from swarm.pipeline.journal import read_journal
-from swarm.pipeline.merging import RESTART_SERVICE
-from swarm.pipeline.vote_file import (
+from murmura.protocols.pipeline.term import shown
+from murmura.protocols.pipeline.view import Member, Record
+from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.calls import Caller
+from murmura.swarm.driver import Driver
+from murmura.swarm.pipeline.info import JOURNAL
+from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.pipeline.merging import RESTART_SERVICE
+from murmura.swarm.pipeline.vote_file import (
     VOTE,
     Kept,
     read_vote,
     sync_file,
     write_vote,
 )
-from swarm.state.checkpoint import Checkpoint
-from swarm.state.sealed import FileRefusedError
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.sealed import FileRefusedError
 
 log = logging.getLogger(__name__)
 

@@ -7,20 +7,20 @@ from typing import Final, Protocol
 
 import trio
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.lost_majority import LOST_SILENCES, LostMajority, LostStages
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.lost_majority import LOST_SILENCES, LostMajority, LostStages
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.restart_messages import (
     Back,
     GoBack,
     RestartCast,
     Running,
     encode_restart,
 )
-from protocols.pipeline.view import Record
-from swarm.calls import Caller
-from swarm.pipeline.merging import RESTART_SERVICE
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.calls import Caller
+from murmura.swarm.pipeline.merging import RESTART_SERVICE
 
 log = logging.getLogger(__name__)
 

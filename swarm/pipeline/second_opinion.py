@@ -20,17 +20,17 @@ from typing import Final, TypeAlias
 import trio
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.trainer_events import AskStage
-from protocols.pipeline.view import View
-from protocols.run import RunSpec
-from swarm.calls import CALL_FAILURES, Refusal, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.pipeline.boundary import Boundary
-from swarm.pipeline.handing import Parcel
-from swarm.pipeline.shapes import input_spec, output_spec
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.trainer_events import AskStage
+from murmura.protocols.pipeline.view import View
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.boundary import Boundary
+from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.shapes import input_spec, output_spec
 
 log = logging.getLogger(__name__)
 

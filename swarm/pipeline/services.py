@@ -11,25 +11,25 @@ from typing import Final
 
 import trio
 
-from protocols.frames import DTYPE_BYTES, Limits
-from protocols.ids import PeerID
-from protocols.pipeline.calls import STAGE_SERVICE
-from protocols.pipeline.messages import LEDGER_SERVICE
-from protocols.pipeline.settings import pipeline_of
-from protocols.ports import Host, Signer, VerifySignature
-from protocols.run import RunSpec
-from protocols.state_calls import STATE_SERVICE
-from swarm.calls import Guard
-from swarm.calls.endpoints import Endpoint
-from swarm.pipeline.announcing import Announcements
-from swarm.pipeline.hooks import PeerHooks
-from swarm.pipeline.merging import RESTART_SERVICE, HistoryEndsError
-from swarm.pipeline.peer import PipelinePeer
-from swarm.pipeline.reduction import REDUCE_SERVICE
-from swarm.pipeline.restarting import RestartOptions
-from swarm.resources import Resources
-from swarm.state.initial import InitialState
-from swarm.state.start_calls import START_SERVICE
+from murmura.protocols.frames import DTYPE_BYTES, Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import STAGE_SERVICE
+from murmura.protocols.pipeline.messages import LEDGER_SERVICE
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.ports import Host, Signer, VerifySignature
+from murmura.protocols.run import RunSpec
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.calls import Guard
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.pipeline.announcing import Announcements
+from murmura.swarm.pipeline.hooks import PeerHooks
+from murmura.swarm.pipeline.merging import RESTART_SERVICE, HistoryEndsError
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.reduction import REDUCE_SERVICE
+from murmura.swarm.pipeline.restarting import RestartOptions
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.initial import InitialState
+from murmura.swarm.state.start_calls import START_SERVICE
 
 JOINED_MICROBATCHES: Final = 4
 """Computed in one go when they wait; more would make the first of them wait too long."""

@@ -8,10 +8,10 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from protocols.errors import LocalProtocolError
-from protocols.frames import TensorSpec
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
 
 BLOCK: Final = 64
 """Numbers that share one scale in 8 bits. A few channels of a transformer are far larger than the rest, and coarsen only these."""

@@ -16,10 +16,10 @@ from typing import Final, assert_never
 import trio
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.pipeline.calls import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import (
     ClaimCall,
     ClaimReply,
     FetchCall,
@@ -32,23 +32,23 @@ from protocols.pipeline.calls import (
     WorkReply,
     stage_call_untrusted,
 )
-from protocols.pipeline.grants import Grant, Verifier
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.tally import Attempt, Tally, Work
-from protocols.pipeline.tally import Refusal as TallyRefusal
-from protocols.pipeline.view import MICROBATCHES_MAX, ids_of, pack_ids, unpack_ids
-from protocols.run import RunSpec
-from protocols.schema import encode
-from swarm.calls import Answer, Incoming, Refusal, WireTensor
-from swarm.data.sequences import Dataset
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import BusyError, ClosedError, NonFiniteError, WrongStepError
-from swarm.pipeline.boundary import Boundary
-from swarm.pipeline.handing import Gathered, Handing, Needed
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.shapes import as_sent, input_spec, output_spec, target_spec
-from swarm.pipeline.stage_server import StageServer
+from murmura.protocols.pipeline.grants import Grant, Verifier
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.tally import Attempt, Tally, Work
+from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
+from murmura.protocols.pipeline.view import MICROBATCHES_MAX, ids_of, pack_ids, unpack_ids
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
+from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError, WrongStepError
+from murmura.swarm.pipeline.boundary import Boundary
+from murmura.swarm.pipeline.handing import Gathered, Handing, Needed
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec, target_spec
+from murmura.swarm.pipeline.stage_server import StageServer
 
 log = logging.getLogger(__name__)
 

@@ -17,11 +17,11 @@ import outcome
 import torch
 from torch import Tensor
 
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
-from swarm.pipeline.hosted_stage import HostedStage, LossResult
-from swarm.pipeline.pace import Pace, Pass
-from swarm.pipeline.shapes import microbatches_of
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
+from murmura.swarm.pipeline.hosted_stage import HostedStage, LossResult
+from murmura.swarm.pipeline.pace import Pace, Pass
+from murmura.swarm.pipeline.shapes import microbatches_of
 
 Whole = TypeVar("Whole")
 Result = TypeVar("Result")

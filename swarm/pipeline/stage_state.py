@@ -20,16 +20,16 @@ from typing import Final, TypeAlias
 import trio
 from torch import Tensor
 
-from protocols.core import Tick
-from protocols.errors import LocalProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.pipeline.events import Admitted
-from protocols.pipeline.messages import HeldState
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.view import Record
-from protocols.run import RunSpec
-from protocols.state import (
+from murmura.protocols.core import Tick
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import Admitted
+from murmura.protocols.pipeline.messages import HeldState
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.run import RunSpec
+from murmura.protocols.state import (
     DonorsLeft,
     Effect,
     Event,
@@ -42,18 +42,18 @@ from protocols.state import (
     StateFetch,
     StepCommitted,
 )
-from swarm.averaging.butterfly import clip_scale
-from swarm.calls import Caller
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import NonFiniteError
-from swarm.pipeline.handing import room_for_parcels
-from swarm.pipeline.hooks import PeerHooks
-from swarm.pipeline.hosted_stage import HostedStage, open_stage
-from swarm.pipeline.parts import part_name, stage_part, stage_specs
-from swarm.pipeline.reduction import ReducedGradient
-from swarm.pipeline.stage_host import StageHost
-from swarm.state.part import Part
-from swarm.state.transfer import Fetch, FetchedState, FetchError, Snapshots
+from murmura.swarm.averaging.butterfly import clip_scale
+from murmura.swarm.calls import Caller
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.pipeline.handing import room_for_parcels
+from murmura.swarm.pipeline.hooks import PeerHooks
+from murmura.swarm.pipeline.hosted_stage import HostedStage, open_stage
+from murmura.swarm.pipeline.parts import part_name, stage_part, stage_specs
+from murmura.swarm.pipeline.reduction import ReducedGradient
+from murmura.swarm.pipeline.stage_host import StageHost
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError, Snapshots
 
 log = logging.getLogger(__name__)
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from protocols.frames import TensorSpec
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.parts import stage_specs
-from swarm.state.checkpoint import Checkpoint
-from swarm.state.initial import check_whole
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.parts import stage_specs
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.initial import check_whole
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

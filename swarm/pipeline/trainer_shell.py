@@ -16,10 +16,10 @@ from typing import Final, TypeAlias
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.pipeline.calls import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import (
     STAGE_SERVICE,
     ClaimCall,
     ClaimReply,
@@ -30,10 +30,10 @@ from protocols.pipeline.calls import (
     WorkReply,
     call_untrusted,
 )
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.tally import Settled
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.tally import Settled
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -45,11 +45,11 @@ from protocols.pipeline.trainer_events import (
     SettleAnswered,
     TrainerEvent,
 )
-from protocols.pipeline.view import pack_ids, unpack_ids
-from protocols.replies import ErrorCode, Hello
-from protocols.run import RunSpec
-from protocols.schema import encode
-from swarm.calls import (
+from murmura.protocols.pipeline.view import pack_ids, unpack_ids
+from murmura.protocols.replies import ErrorCode, Hello
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import (
     Answer,
     Caller,
     CallError,
@@ -60,10 +60,10 @@ from swarm.calls import (
     StreamClosedError,
     WireTensor,
 )
-from swarm.data.sequences import Dataset, TokenBatch
-from swarm.pipeline.handing import Parcel
-from swarm.pipeline.second_opinion import Answered, SecondOpinion
-from swarm.pipeline.shapes import as_sent, input_spec, output_spec
+from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
+from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
 
 log = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from protocols.ids import RunID
-from protocols.pipeline.restart_events import Vote
-from protocols.schema import Natural, SchemaError, decode, encode
-from swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.protocols.ids import RunID
+from murmura.protocols.pipeline.restart_events import Vote
+from murmura.protocols.schema import Natural, SchemaError, decode, encode
+from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
 

@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 from urllib.parse import quote
 
-from protocols.ids import RunID
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
-from protocols.state_calls import PartName
-from swarm.state.manifest import TENSORS_MAX, NamedSpec
+from murmura.protocols.ids import RunID
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.state_calls import PartName
+from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
 FOLDER: Final = "checkpoints"
 """In a run's folder."""

@@ -18,10 +18,10 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import RunID
-from swarm.state.checkpoint import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import RunID
+from murmura.swarm.state.checkpoint import (
     FORMAT,
     TENSORS_SUFFIX,
     Checkpoint,
@@ -32,10 +32,10 @@ from swarm.state.checkpoint import (
     to_json,
     verify,
 )
-from swarm.state.files import replacing, write_all
-from swarm.state.manifest import NamedSpec
-from swarm.state.part import PartFacts
-from swarm.tensors.wire import bytes_of, check_finite_untrusted, spec_of
+from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.state.manifest import NamedSpec
+from murmura.swarm.state.part import PartFacts
+from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, spec_of
 
 _DTYPES: Final = {
     "float32": "F32", "float16": "F16", "bfloat16": "BF16", "float64": "F64",

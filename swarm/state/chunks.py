@@ -15,15 +15,15 @@ from typing import Protocol
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.schema import encode
-from protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
-from swarm.calls import CALL_FAILURES, Answer, Caller, CallError, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.state.fetch import ChunkRequest, FetchPlan
-from swarm.state.manifest import Manifest, manifest_untrusted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.fetch import ChunkRequest, FetchPlan
+from murmura.swarm.state.manifest import Manifest, manifest_untrusted
 
 log = logging.getLogger(__name__)
 

@@ -15,14 +15,14 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save
 from torch import Tensor, nn
 
-from protocols.run import RunSpec
-from protocols.run.model import LayeredModelSpec
-from protocols.schema import SchemaError, decode, encode
-from swarm.data.text import END_OF_FILE
-from swarm.models.contract import StageModule
-from swarm.models.registry import build_stage
-from swarm.state.files import replacing, write_all
-from swarm.state.text_model import TEMPERATURE, TextModel
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.data.text import END_OF_FILE
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.registry import build_stage
+from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.state.text_model import TEMPERATURE, TextModel
 
 _METADATA: Final = "murmura"
 

@@ -22,9 +22,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
-from swarm.state.manifest import Manifest
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.swarm.state.manifest import Manifest
 
 PER_DONOR: Final = 2
 """One on the way and one waiting, so that the link is never idle."""

@@ -17,20 +17,20 @@ from typing import Any, Final
 import trio
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID, RunID
-from protocols.run import StartSpec, start_digest
-from protocols.schema import encode
-from protocols.state_calls import STATE_SERVICE
-from swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
-from swarm.calls.endpoints import Endpoint
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.module import STEP
-from swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
-from swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
-from swarm.state.part import Part, PartFacts
-from swarm.state.start import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.run import StartSpec, start_digest
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.module import STEP
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
+from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.state.start import (
     FETCHED,
     Files,
     StartMissingError,
@@ -39,14 +39,14 @@ from swarm.state.start import (
     listed,
     whole_here,
 )
-from swarm.state.start_calls import (
+from murmura.swarm.state.start_calls import (
     FILES_MAX,
     START_SERVICE,
     StartFile,
     StartReply,
     start_reply_untrusted,
 )
-from swarm.state.transfer import Fetch, FetchError, Snapshots
+from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
 
 log = logging.getLogger(__name__)
 

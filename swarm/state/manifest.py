@@ -13,10 +13,10 @@ from typing import Annotated, Final
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import DTYPE_BYTES, TensorSpec, unpack_untrusted
-from protocols.schema import Natural, Range, SchemaError, Size, decode, encode
-from protocols.state_calls import PartName
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import DTYPE_BYTES, TensorSpec, unpack_untrusted
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.state_calls import PartName
 
 CHUNK_BYTES: Final = 1024 * 1024
 """One chunk takes a second at 8 Mbit/s: small enough to change donors without losing much."""

@@ -12,11 +12,11 @@ from typing import Annotated, Any, Final
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import RunID
-from protocols.schema import SchemaError, Size, decode, encode
-from swarm.state.files import replacing, write_all
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import RunID
+from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.swarm.state.files import replacing, write_all
 
 FORMAT: Final = 1
 BYTES_MAX: Final = 16 * 1024 * 1024

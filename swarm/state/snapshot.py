@@ -13,12 +13,12 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.frames import DTYPE_BYTES, TensorSpec
-from swarm.calls.channel import allocate
-from swarm.calls.messages import WireTensor
-from swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec, check_tensors_untrusted
-from swarm.tensors.wire import bytes_of, check_finite_untrusted, from_wire, spec_of
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.frames import DTYPE_BYTES, TensorSpec
+from murmura.swarm.calls.channel import allocate
+from murmura.swarm.calls.messages import WireTensor
+from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec, check_tensors_untrusted
+from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, from_wire, spec_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from protocols.ids import RunID
-from protocols.run.start import StartSpec, start_digest
-from swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, scan
+from murmura.protocols.ids import RunID
+from murmura.protocols.run.start import StartSpec, start_digest
+from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, scan
 
 FETCHED: Final = "start"
 """In a run's folder: the files of the checkpoint it began from, as other nodes sent them."""

@@ -8,11 +8,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from protocols.errors import RemoteProtocolError
-from protocols.schema import Natural, Range, SchemaError, Size, decode
-from protocols.state_calls import PartName
-from swarm.state.checkpoint import HexDigest
-from swarm.state.manifest import TENSORS_MAX, NamedSpec
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode
+from murmura.protocols.state_calls import PartName
+from murmura.swarm.state.checkpoint import HexDigest
+from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
 START_SERVICE: Final = "start"
 FILES_MAX: Final = 3000

@@ -10,8 +10,8 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
-from swarm.data.text import END_OF_FILE
-from swarm.hosting.device import device_of
+from murmura.swarm.data.text import END_OF_FILE
+from murmura.swarm.hosting.device import device_of
 
 TEMPERATURE: Final = 0.8
 

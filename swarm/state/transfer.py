@@ -9,17 +9,17 @@ from dataclasses import dataclass
 import trio
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.schema import encode
-from protocols.state_calls import StateCall, StateReply, state_call_untrusted
-from swarm.calls import Answer, Caller, Incoming, Refusal
-from swarm.hosting.compute import ComputeThread
-from swarm.state.chunks import ChunkFetch, FetchError, as_bytes_tensor
-from swarm.state.fetch import FetchPlan
-from swarm.state.part import Part
-from swarm.state.snapshot import Restore, Snapshot
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import StateCall, StateReply, state_call_untrusted
+from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.chunks import ChunkFetch, FetchError, as_bytes_tensor
+from murmura.swarm.state.fetch import FetchPlan
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.snapshot import Restore, Snapshot
 
 __all__ = ["Fetch", "FetchError", "FetchedState", "Snapshots"]
 

@@ -16,8 +16,8 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from swarm.hosting.errors import NonFiniteError
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.swarm.hosting.errors import NonFiniteError
 
 BLOCK: Final = 128
 """Numbers that share a scale: it costs a sixteenth of a bit for each."""

@@ -11,10 +11,10 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import DTYPE_BYTES, TensorSpec
-from swarm.calls.messages import WireTensor
-from swarm.hosting.finite import is_finite
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import DTYPE_BYTES, TensorSpec
+from murmura.swarm.calls.messages import WireTensor
+from murmura.swarm.hosting.finite import is_finite
 
 _DTYPES: Final[dict[str, torch.dtype]] = {name: getattr(torch, name) for name in DTYPE_BYTES}
 _NAMES: Final = {dtype: name for name, dtype in _DTYPES.items()}

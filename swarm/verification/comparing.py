@@ -10,14 +10,14 @@ from typing import Final, Literal
 
 from torch import Tensor
 
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.verification.events import Check
-from protocols.verification.messages import ChunkWanted, encode_message
-from swarm.calls import CALL_FAILURES, Caller, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.tensors.wire import from_wire
-from swarm.verification.kept import DOUBT, STEPS_WITHIN, SUM_TOLERANCE, TOLERANCE, Kept
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.events import Check
+from murmura.protocols.verification.messages import ChunkWanted, encode_message
+from murmura.swarm.calls import CALL_FAILURES, Caller, WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.tensors.wire import from_wire
+from murmura.swarm.verification.kept import DOUBT, STEPS_WITHIN, SUM_TOLERANCE, TOLERANCE, Kept
 
 log = logging.getLogger(__name__)
 

@@ -11,11 +11,11 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.ids import PeerID
-from protocols.verification.messages import Committed, Summed
-from swarm.averaging.clipping import clipped_mean
-from swarm.calls import WireTensor
-from swarm.tensors.wire import bytes_of, from_wire, to_wire
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.messages import Committed, Summed
+from murmura.swarm.averaging.clipping import clipped_mean
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.tensors.wire import bytes_of, from_wire, to_wire
 
 HASH_BYTES: Final = 32
 SUM_TOLERANCE: Final = 1e-4

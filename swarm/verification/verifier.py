@@ -14,15 +14,15 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from protocols.averaging.events import StartExchange
-from protocols.averaging.messages import Member
-from protocols.core import Blame, Received, Send, Tick
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits, TensorSpec
-from protocols.ids import PeerID, RunID
-from protocols.ports import PeerUnreachableError, Signer, StreamClosedError, VerifySignature
-from protocols.verification.audit import Audit
-from protocols.verification.events import (
+from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.core import Blame, Received, Send, Tick
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits, TensorSpec
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import PeerUnreachableError, Signer, StreamClosedError, VerifySignature
+from murmura.protocols.verification.audit import Audit
+from murmura.protocols.verification.events import (
     AuditEffect,
     AuditEvent,
     Check,
@@ -31,8 +31,8 @@ from protocols.verification.events import (
     Found,
     MeanAgreed,
 )
-from protocols.verification.evidence import Contradiction, encode_evidence
-from protocols.verification.messages import (
+from murmura.protocols.verification.evidence import Contradiction, encode_evidence
+from murmura.protocols.verification.messages import (
     ChunkWanted,
     Commitment,
     Committed,
@@ -43,15 +43,15 @@ from protocols.verification.messages import (
     place_of,
     sum_matter,
 )
-from protocols.verification.words import Word, digest, is_signed, sign
-from swarm.averaging.notary import NotCommittedError
-from swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal, WireTensor
-from swarm.calls.endpoints import Endpoint
-from swarm.driver import Driver
-from swarm.hosting.compute import ComputeThread
-from swarm.verification.comparing import VERIFICATION_SERVICE, Comparing, Outcome
-from swarm.verification.kept import HASH_BYTES, Kept
-from swarm.verification.signed import SignedPlaces
+from murmura.protocols.verification.words import Word, digest, is_signed, sign
+from murmura.swarm.averaging.notary import NotCommittedError
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal, WireTensor
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.driver import Driver
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.verification.comparing import VERIFICATION_SERVICE, Comparing, Outcome
+from murmura.swarm.verification.kept import HASH_BYTES, Kept
+from murmura.swarm.verification.signed import SignedPlaces
 
 log = logging.getLogger(__name__)
 

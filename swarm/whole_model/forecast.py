@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from protocols.frames import DTYPE_BYTES
-from protocols.run import AdamWSpec, ByteTransformerSpec, HuggingFaceSpec, RunSpec
-from swarm.mode_info import Forecast
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.mode_info import Forecast
 
 _VECTORS: Final = 8
 """Parameters, gradient and its parts; what was averaged last, its momentum or snapshot, and what is on its way. The optimizer's

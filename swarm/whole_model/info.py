@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from protocols.run import RunSpec
-from swarm.mode_info import NodeOptions
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import NodeOptions
 
 
 def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
@@ -16,7 +16,7 @@ def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's data as a node that trains would."""
-    from swarm.learner.task import open_task
+    from murmura.swarm.learner.task import open_task
 
     task = open_task(run, path=path)
     return f"{run.data.kind}, cut in {task.partitions}"

@@ -9,35 +9,32 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 import msgpack
 import trio
 from torch import Tensor
 
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from protocols.ports import DirectoryRecord
-from protocols.schema import encode
-from protocols.shown import shown
-from swarm.calls.endpoints import Endpoint
-from swarm.data.errors import DataError
-from swarm.hosting.device import describe_device, find_device
-from swarm.hosting.errors import DeviceError
-from swarm.learner.learner import Learner
-from swarm.learner.pace import Pace
-from swarm.learner.saving import save_model
-from swarm.learner.share import DataShare, claim_of
-from swarm.learner.task import Batches, Evaluation, Task, open_task
-from swarm.mode import Progress, RunContext
-from swarm.presence import Presence
-from swarm.resources import Resources
-from swarm.state.initial import InitialState, StartMisfitError
-from swarm.state.manifest import MANIFEST_BYTES_MAX
-from swarm.state.snapshot import expected_specs
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.schema import encode
+from murmura.protocols.shown import shown
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import describe_device, find_device
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.pace import Pace
+from murmura.swarm.learner.saving import save_model
+from murmura.swarm.learner.share import DataShare, claim_of
+from murmura.swarm.learner.task import Batches, Evaluation, Task, open_task
+from murmura.swarm.mode import Progress, RunContext
+from murmura.swarm.presence import Presence
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.initial import InitialState, StartMisfitError
+from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.state.snapshot import expected_specs
 
 log = logging.getLogger(__name__)
 
@@ -148,7 +145,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return self._initial.beside(wire) if self._initial is not None else wire
 
     async def run(
-        self, resources: Resources, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         founds = await self._context.founding()
         async with trio.open_nursery() as nursery:

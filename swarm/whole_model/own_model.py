@@ -10,12 +10,12 @@ from typing import Final
 
 from torch import Tensor
 
-from swarm.hosting.compute import ComputeThread
-from swarm.learner.learner import Learner
-from swarm.mode import CheckpointStore
-from swarm.state.part import Part, PartFacts
-from swarm.state.snapshot import expected_specs
-from swarm.whole_model.own_note import OwnNote, own_note
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.mode import CheckpointStore
+from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)
 

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgpack
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
 
 _NUMBER_MAX: Final = (1 << 31) - 1
 

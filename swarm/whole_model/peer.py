@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar, assert_nev
 
 import trio
 
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     Core,
@@ -19,14 +19,14 @@ from protocols.core import (
     Send,
     Tick,
 )
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from swarm.calls import Answer, Incoming, WireTensor
-from swarm.driver import Driver
-from swarm.learner.task import Evaluation
-from swarm.mode import RunContext
-from swarm.resources import Resources
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import Answer, Incoming, WireTensor
+from murmura.swarm.driver import Driver
+from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
 
 EventT = TypeVar("EventT")
 EffectT = TypeVar("EffectT")

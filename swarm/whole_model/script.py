@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import trio
 
-from swarm.learner.script import ScriptThread, VectorLearner
-from swarm.mode import RunContext
-from swarm.resources import Resources
-from swarm.whole_model.mode import ModelT, PeerT, WholeModelMode, announce_alone
-
-if TYPE_CHECKING:
-    from trio_typing import TaskStatus
+from murmura.swarm.learner.script import ScriptThread, VectorLearner
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode, announce_alone
 
 
 class ScriptMode(WholeModelMode[ModelT, PeerT]):
@@ -30,7 +27,7 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         raise NotImplementedError
 
     async def run(
-        self, resources: Resources, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         scripted = dataclasses.replace(resources, compute=cast("Any", self._thread))
         await super().run(scripted, task_status=task_status)

@@ -12,20 +12,24 @@ from torch import Tensor
 
 from benchmarks.byzantine.attacks import Attack
 from benchmarks.byzantine.verified import FlippedSteps
-from protocols.averaging.calls import ChunkCall
-from protocols.averaging.events import StartExchange
-from protocols.averaging.messages import Have
-from protocols.core import Received
-from protocols.ids import PeerID
-from protocols.verification.events import AuditEffect, AuditEvent, Check, Checked
-from protocols.verification.messages import Committed, decode_message_untrusted, encode_message
-from protocols.verification.words import sign
-from swarm.averaging.all_reduce import Averager
-from swarm.averaging.exchange import Exchange, _hash, digest_of
-from swarm.calls import Answer, Incoming, WireTensor
-from swarm.collective.verified import VerifiedHolder
-from swarm.verification.kept import Kept
-from swarm.verification.verifier import Verifier
+from murmura.protocols.averaging.calls import ChunkCall
+from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.messages import Have
+from murmura.protocols.core import Received
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.events import AuditEffect, AuditEvent, Check, Checked
+from murmura.protocols.verification.messages import (
+    Committed,
+    decode_message_untrusted,
+    encode_message,
+)
+from murmura.protocols.verification.words import sign
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.averaging.exchange import Exchange, _hash, digest_of
+from murmura.swarm.calls import Answer, Incoming, WireTensor
+from murmura.swarm.collective.verified import VerifiedHolder
+from murmura.swarm.verification.kept import Kept
+from murmura.swarm.verification.verifier import Verifier
 from tests.attacks.swarm import SPEC, Kind
 from tests.fakes.signer import SeededSigner
 

@@ -11,24 +11,31 @@ from typing import Any
 
 import trio
 
-from node.host.identity import verify_signature
-from protocols.averaging.settings import AveragingSpec
-from protocols.collective.settings import CollectiveSpec
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, SecuritySpec, TrainingSpec
-from protocols.verification.evidence import Proven, examine_untrusted
-from swarm.averaging.all_reduce import Averager
-from swarm.calls import Guard, Rates
-from swarm.calls.endpoints import Endpoints
-from swarm.collective.peer import CollectiveHooks, CollectivePeer
-from swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
-from swarm.learner.learner import Learner
-from swarm.learner.task import open_task
-from swarm.mode import RunContext
-from swarm.mode_info import NodeOptions
-from swarm.resources import open_resources
-from swarm.verification.verifier import Verifier
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import (
+    AdamWSpec,
+    DigitsSpec,
+    MlpSpec,
+    RunSpec,
+    SecuritySpec,
+    TrainingSpec,
+)
+from murmura.protocols.verification.evidence import Proven, examine_untrusted
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.calls import Guard, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
+from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.resources import open_resources
+from murmura.swarm.verification.verifier import Verifier
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

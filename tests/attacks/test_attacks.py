@@ -16,7 +16,7 @@ from benchmarks.byzantine.attacks import (
     little_is_enough,
     sign_flip,
 )
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.attacks import cheats
 from tests.attacks.cheats import HONEST, hands_in
 from tests.attacks.swarm import Kind, Swarm, play

@@ -20,7 +20,7 @@ from benchmarks.byzantine.cases import (
 )
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import SILENT
-from swarm.learner.task import Batch
+from murmura.swarm.learner.task import Batch
 
 
 def vectors(count: int, *, seed: int) -> list[torch.Tensor]:

@@ -11,9 +11,9 @@ import torch
 from benchmarks.collective.cases import Job, Outcome
 from benchmarks.collective.population import Population
 from benchmarks.collective.report import figures
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
-from swarm.learner.task import open_task
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
+from murmura.swarm.learner.task import open_task
 
 RUN = RunSpec(
     name="tiny",

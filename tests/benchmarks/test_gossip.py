@@ -11,14 +11,14 @@ from benchmarks.gossip.liars import LIES, place_liars
 from benchmarks.gossip.population import Population, Training
 from benchmarks.gossip.report import all_cases, with_liars
 from benchmarks.gossip.swarm import Curve, Swarm, names
-from protocols.gossip.settings import GossipSpec
-from protocols.gossip.topology import Topology
-from protocols.run import MlpSpec
-from swarm.data.digits import read_digits
-from swarm.data.partition import partition
-from swarm.data.samples import Split, standardised
-from swarm.models.classifier import SampleShape
-from swarm.models.mlp import build
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.topology import Topology
+from murmura.protocols.run import MlpSpec
+from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.partition import partition
+from murmura.swarm.data.samples import Split, standardised
+from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.mlp import build
 
 SPEC = MlpSpec(kind="mlp", layers=3, width=16)
 torch.set_num_threads(1)

@@ -10,11 +10,11 @@ from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Weather
 from benchmarks.moe.report import best_rates, clustered_error, figures
 from benchmarks.moe.trainers import ADAM, Condition, Outcome, Run, Sizes, block
-from moe.layer import RemoteMixtureOfExperts
-from moe.server import build_expert
-from protocols.moe.uid import Grid
-from swarm.data.digits import read_digits
-from swarm.data.samples import Split, standardised
+from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.moe.server import build_expert
+from murmura.protocols.moe.uid import Grid
+from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.samples import Split, standardised
 
 FEW = Sizes(width=8, trainers=8, batch=4, samples=160, compute_s=0.5, looks=2)
 torch.set_num_threads(1)

@@ -10,7 +10,7 @@ import pytest
 from benchmarks.real_models.__main__ import broken_bounds
 from benchmarks.real_models.models import with_layers
 from benchmarks.real_models.nodes import write_run
-from node.run.file import read_run_file
+from murmura.node.run.file import read_run_file
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 GOOD = {

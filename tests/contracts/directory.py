@@ -9,9 +9,9 @@ from typing import TypeAlias
 import pytest
 import trio
 
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
-from protocols.ports import Directory, DirectoryRecord
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Directory, DirectoryRecord
 from tests.patience import PATIENCE_S
 
 LIFETIME_S = 30.0

@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from protocols.ids import PeerID
-from protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
 

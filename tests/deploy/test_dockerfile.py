@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from node.host.config import KEYS, env_name
+from murmura.node.host.config import KEYS, env_name
 from tests.patience import PATIENCE_S
 from tests.test_rooms import ROOMS
 

@@ -11,10 +11,10 @@ from typing import Final
 
 import pytest
 
-from node import exit_codes
-from node.assembly.heartbeat import MEASURE_EVERY_S
-from node.cli.commands.run import command
-from node.host.config import NodeConfig
+from murmura.node import exit_codes
+from murmura.node.assembly.heartbeat import MEASURE_EVERY_S
+from murmura.node.cli.commands.run import command
+from murmura.node.host.config import NodeConfig
 from tests.patience import PATIENCE_S
 
 UNITS: Final = Path(__file__).resolve().parents[2] / "deploy" / "systemd"

@@ -13,11 +13,11 @@ from functools import lru_cache
 
 import trio
 
-from node.dht.record_cache import RecordCache
-from node.host.identity import verify_signature
-from protocols.ids import PeerID
-from protocols.ports import DirectoryRecord, Signer
-from protocols.records import (
+from murmura.node.dht.record_cache import RecordCache
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import DirectoryRecord, Signer
+from murmura.protocols.records import (
     Author,
     RecordRefusedError,
     Statement,

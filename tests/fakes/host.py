@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 import trio
 
-from protocols.ids import PeerID
-from protocols.ports import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import (
     Buffer,
     Notice,
     PeerUnreachableError,

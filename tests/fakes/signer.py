@@ -6,7 +6,7 @@ import hashlib
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 
 class SeededSigner:

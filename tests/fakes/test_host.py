@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from protocols.ports import Host, PeerUnreachableError, StreamClosedError
+from murmura.protocols.ports import Host, PeerUnreachableError, StreamClosedError
 from tests.contracts.host import PROTOCOL, HostContract, stream_between
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner

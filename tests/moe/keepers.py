@@ -13,29 +13,29 @@ from unittest.mock import patch
 import torch
 import trio
 
-from moe.model import build_feed_forward
-from moe.placing import ExpertPlacing
-from node.host.config import load
-from node.host.identity import verify_signature
-from node.run.checkpoints import Checkpoints
-from protocols.moe import placement
-from protocols.moe.messages import (
+from murmura.moe.model import build_feed_forward
+from murmura.moe.placing import ExpertPlacing
+from murmura.node.host.config import load
+from murmura.node.host.identity import verify_signature
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.protocols.moe import placement
+from murmura.protocols.moe.messages import (
     EXPERTS_SERVICE,
     Message,
     decode_message_untrusted,
     encode_message,
 )
-from protocols.moe.settings import MoeSpec
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.run import ByteTransformerSpec, RunSpec, TextSpec
-from protocols.state_calls import STATE_SERVICE
-from swarm.calls.endpoints import Endpoint
-from swarm.calls.rates import UNLIMITED
-from swarm.hosting.compute import ComputeThread
-from swarm.mode import CheckpointStore, RunContext
-from swarm.mode_info import NodeOptions
-from swarm.resources import Resources
-from swarm.state.transfer import Snapshots
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.rates import UNLIMITED
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import CheckpointStore, RunContext
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.transfer import Snapshots
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.keeper import NothingKept
 from tests.fakes.signer import SeededSigner

@@ -11,17 +11,17 @@ import torch
 import trio
 from torch import Tensor, nn
 
-from moe.peer import ExpertPeer, PeerSettings
-from protocols.frames import Limits
-from protocols.ids import PeerID, RunID
-from protocols.moe.messages import EXPERT_SERVICE
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.replies import Hello
-from protocols.run import SgdSpec
-from swarm.calls import Answer, Caller, Guard, Incoming
-from swarm.calls.endpoints import Endpoint, Endpoints
-from swarm.calls.rates import UNLIMITED
-from swarm.hosting.compute import ComputeThread
+from murmura.moe.peer import ExpertPeer, PeerSettings
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.messages import EXPERT_SERVICE
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import SgdSpec
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming
+from murmura.swarm.calls.endpoints import Endpoint, Endpoints
+from murmura.swarm.calls.rates import UNLIMITED
+from murmura.swarm.hosting.compute import ComputeThread
 from tests.fakes.directory import MemoryDht
 from tests.fakes.host import MemoryHost, MemoryNetwork
 from tests.fakes.signer import SeededSigner

@@ -11,12 +11,12 @@ import torch
 import trio
 from torch import Tensor
 
-from moe import disk
-from moe.disk import HOSTS
-from protocols.moe import returning
-from protocols.moe.generation import changes
-from protocols.moe.uid import ExpertUID
-from swarm.state.checkpoint import FOLDER
+from murmura.moe import disk
+from murmura.moe.disk import HOSTS
+from murmura.protocols.moe import returning
+from murmura.protocols.moe.generation import changes
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.state.checkpoint import FOLDER
 from tests.moe.keepers import UIDS, Keeping, keepers, spread, train, until
 
 pytestmark = pytest.mark.trio

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from moe.errors import TooFewExpertsError
-from protocols.moe.uid import ExpertUID
+from murmura.moe.errors import TooFewExpertsError
+from murmura.protocols.moe.uid import ExpertUID
 
 
 @pytest.mark.parametrize("passed_on", [copy.copy, lambda error: pickle.loads(pickle.dumps(error))])

@@ -7,8 +7,8 @@ from typing import Any, Literal, cast
 
 import pytest
 
-from moe.forecast import forecast
-from moe.model import build_feed_forward, build_remote
+from murmura.moe.forecast import forecast
+from murmura.moe.model import build_feed_forward, build_remote
 from tests.moe.keepers import MODEL, SPEC, SPEC_OF_RUN, UIDS
 
 

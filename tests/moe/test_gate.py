@@ -5,7 +5,7 @@ import itertools
 import pytest
 import torch
 
-from moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
+from murmura.moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
 
 
 @pytest.mark.parametrize("kind", [ProductKeyGate, CosineGate])

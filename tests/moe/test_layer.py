@@ -7,13 +7,13 @@ import torch
 import trio
 from torch import Tensor
 
-from moe.errors import BridgeClosedError, TooFewExpertsError
-from moe.gate import expert_scores
-from moe.layer import RemoteMixtureOfExperts
-from protocols.moe.messages import Output, encode_message
-from protocols.moe.uid import ExpertUID, Grid
-from swarm.calls import Answer, Incoming
-from swarm.tensors.wire import from_wire, to_wire
+from murmura.moe.errors import BridgeClosedError, TooFewExpertsError
+from murmura.moe.gate import expert_scores
+from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.protocols.moe.messages import Output, encode_message
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.swarm.calls import Answer, Incoming
+from murmura.swarm.tensors.wire import from_wire, to_wire
 from tests.moe.nodes import (
     GRID,
     WIDTH,

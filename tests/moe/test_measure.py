@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 
-from moe.measure import experts_in_a_second, rows_per_s
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
+from murmura.moe.measure import experts_in_a_second, rows_per_s
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
 
 RUN = RunSpec(
     name="t",

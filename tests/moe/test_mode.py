@@ -6,12 +6,12 @@ import random
 from pathlib import Path
 from typing import Any, cast
 
-from moe.mode import MoeMode
-from node.host.identity import verify_signature
-from swarm.calls import Guard
-from swarm.calls.rates import UNLIMITED
-from swarm.mode import RunContext
-from swarm.mode_info import NodeOptions
+from murmura.moe.mode import MoeMode
+from murmura.node.host.identity import verify_signature
+from murmura.swarm.calls import Guard
+from murmura.swarm.calls.rates import UNLIMITED
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
 from tests.fakes.signer import SeededSigner
 from tests.moe.keepers import MODEL, SPEC_OF_RUN
 

@@ -8,9 +8,9 @@ import pytest
 import torch
 import trio
 
-from moe.model import build_feed_forward, build_local, build_remote, mixtures
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec
+from murmura.moe.model import build_feed_forward, build_local, build_remote, mixtures
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec
 from tests.moe.nodes import SGD, in_thread, nodes, until_known
 
 pytestmark = pytest.mark.trio

@@ -9,10 +9,10 @@ import pytest
 import torch
 import trio
 
-from protocols.ids import PeerID
-from protocols.moe.assignment import preference
-from protocols.moe.generation import changes
-from protocols.moe.messages import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.assignment import preference
+from murmura.protocols.moe.generation import changes
+from murmura.protocols.moe.messages import (
     HandOver,
     Keep,
     SnapshotOffer,
@@ -20,8 +20,8 @@ from protocols.moe.messages import (
     SnapshotWanted,
     signed_bytes,
 )
-from protocols.moe.uid import ExpertUID
-from swarm.calls import CallError
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.calls import CallError
 from tests.moe.keepers import SPEC, UIDS, Keeping, ask, keepers, spread, train, until
 from tests.moe.nodes import RUN
 from tests.patience import PATIENCE_S

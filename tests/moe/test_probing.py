@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from moe import placing as keeping
-from protocols.moe import membership
-from protocols.moe.messages import (
+from murmura.moe import placing as keeping
+from murmura.protocols.moe import membership
+from murmura.protocols.moe.messages import (
     EXPERTS_SERVICE,
     Alive,
     Kept,
@@ -19,8 +19,8 @@ from protocols.moe.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from swarm.calls import Answer, Incoming, Refusal
-from swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls import Answer, Incoming, Refusal
+from murmura.swarm.calls.endpoints import Endpoint
 from tests.moe.keepers import Keeping, keepers, until
 
 pytestmark = pytest.mark.trio

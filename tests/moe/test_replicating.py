@@ -9,13 +9,13 @@ import pytest
 import torch
 import trio
 
-import moe.replicating
-from moe.network import Answered
-from protocols.errors import RemoteProtocolError
-from protocols.moe.messages import EXPERT_SERVICE, Average, ReplicaWanted, encode_message
-from protocols.moe.uid import ExpertUID
-from swarm.calls import CallError, Refusal
-from swarm.tensors.wire import to_wire
+from murmura.moe import replicating as replicating_module
+from murmura.moe.network import Answered
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.moe.messages import EXPERT_SERVICE, Average, ReplicaWanted, encode_message
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.calls import CallError, Refusal
+from murmura.swarm.tensors.wire import to_wire
 from tests.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until
 from tests.moe.nodes import in_thread
 from tests.patience import PATIENCE_S
@@ -26,7 +26,7 @@ REPLICATED = replace(SPEC, replicas=1, replicas_average_s=0.2)
 
 @pytest.fixture(autouse=True)
 def _measured_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(moe.replicating, "MEASURED_EVERY_S", 0.1)
+    monkeypatch.setattr(replicating_module, "MEASURED_EVERY_S", 0.1)
 
 
 def replica_of(found: list[Keeping], uid: ExpertUID) -> Keeping | None:

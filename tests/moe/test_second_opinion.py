@@ -11,11 +11,11 @@ import torch
 import trio
 from torch import Tensor
 
-from moe import second_opinion
-from moe.second_opinion import is_far
-from protocols.moe import dispatch
-from protocols.moe.generation import next_generation
-from swarm.calls import Refusal
+from murmura.moe import second_opinion
+from murmura.moe.second_opinion import is_far
+from murmura.protocols.moe import dispatch
+from murmura.protocols.moe.generation import next_generation
+from murmura.swarm.calls import Refusal
 from tests.moe.keepers import WIDTH, Keeping, keepers, spread, train, until
 from tests.patience import PATIENCE_S
 

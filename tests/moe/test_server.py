@@ -9,7 +9,7 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.moe.messages import (
+from murmura.protocols.moe.messages import (
     EXPERT_SERVICE,
     Backward,
     Forward,
@@ -20,9 +20,9 @@ from protocols.moe.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.moe.uid import ExpertUID
-from swarm.calls import Answer, CallError
-from swarm.tensors.wire import from_wire, to_wire
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.calls import Answer, CallError
+from murmura.swarm.tensors.wire import from_wire, to_wire
 from tests.moe.nodes import GRID, RUN, SGD, WIDTH, Node, expert_of, nodes
 
 pytestmark = pytest.mark.trio

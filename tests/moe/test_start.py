@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 import torch
 
-from moe.info import TRUNK, checkpoint_parts
-from moe.start import check_start, part_specs
-from protocols.run import RunSpec
-from swarm.state.checkpoint import Checkpoint
-from swarm.state.checkpoint_tensors import write_checkpoint
-from swarm.state.initial import StartMisfitError
-from swarm.state.part import PartFacts
+from murmura.moe.info import TRUNK, checkpoint_parts
+from murmura.moe.start import check_start, part_specs
+from murmura.protocols.run import RunSpec
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.state.initial import StartMisfitError
+from murmura.swarm.state.part import PartFacts
 from tests.moe.keepers import SPEC, SPEC_OF_RUN
 
 DTYPES = {"float32": torch.float32, "int64": torch.int64}

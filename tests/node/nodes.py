@@ -11,19 +11,19 @@ from typing import Any
 
 import trio
 
-from node.assembly.daemon import Startup, assemble
-from node.assembly.joining import Joining
-from node.assembly.network import Network
-from node.assembly.node import Node
-from node.assembly.public import serve_public
-from node.assembly.punching import Punching
-from node.assembly.timekeeping import Timekeeping
-from node.host.config import load
-from node.host.identity import Identity
-from node.life.state import NodeLife
-from node.run.membership import resolve
-from protocols.ids import PeerID
-from protocols.run import RunSpec
+from murmura.node.assembly.daemon import Startup, assemble
+from murmura.node.assembly.joining import Joining
+from murmura.node.assembly.network import Network
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.public import serve_public
+from murmura.node.assembly.punching import Punching
+from murmura.node.assembly.timekeeping import Timekeeping
+from murmura.node.host.config import load
+from murmura.node.host.identity import Identity
+from murmura.node.life.state import NodeLife
+from murmura.node.run.membership import resolve
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
 from tests.fakes.directory import MemoryDht
 from tests.fakes.host import MemoryNetwork
 

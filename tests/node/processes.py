@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from node.control.local import MURMURA, LocalNode
+from murmura.node.control.local import MURMURA, LocalNode
 from tests.node.nodes import RUN_TOML
 from tests.patience import PATIENCE_S
 

@@ -11,13 +11,13 @@ import torch
 import trio
 from safetensors.torch import load_file
 
-from node.assembly.node import Node
-from node.assembly.training import TrainingService, build_services
-from node.run.file import read_run_file
-from node.services import ServiceGroup
-from swarm.collective.info import OUTER
-from swarm.state.checkpoint import FOLDER, scan
-from swarm.state.start import whole_starts
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.training import TrainingService, build_services
+from murmura.node.run.file import read_run_file
+from murmura.node.services import ServiceGroup
+from murmura.swarm.collective.info import OUTER
+from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.start import whole_starts
 from tests.node.nodes import World, invite_of, open_world
 from tests.patience import PATIENCE_S
 

@@ -8,11 +8,11 @@ import pytest
 import torch
 import trio
 
-from node.cli.commands.new import run_file_for
-from node.run.file import read_run_file
-from swarm.huggingface.adapters import load_adapters
-from swarm.pipeline.data import load_dataset
-from swarm.pipeline.reference import parameter_difference, train_reference
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.run.file import read_run_file
+from murmura.swarm.huggingface.adapters import load_adapters
+from murmura.swarm.pipeline.data import load_dataset
+from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from tests.node.nodes import World, invite_of
 from tests.node.test_collective import play, train, until
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters

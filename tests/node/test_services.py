@@ -10,9 +10,9 @@ import pytest
 import trio
 import trio.testing
 
-from node.errors import NodeError
-from node.services import BACKOFF_MAX_S, ServiceGroup, backoff_s
-from protocols.errors import LocalProtocolError
+from murmura.node.errors import NodeError
+from murmura.node.services import BACKOFF_MAX_S, ServiceGroup, backoff_s
+from murmura.protocols.errors import LocalProtocolError
 
 pytestmark = pytest.mark.trio
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 from torch import Tensor
 
-from protocols.ids import PeerID
-from swarm.collective.mode import CollectiveMode
-from swarm.collective.verified import VerifiedHolder
+from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.mode import CollectiveMode
+from murmura.swarm.collective.verified import VerifiedHolder
 from tests.node.nodes import World, invite_of
 from tests.node.security.test_banning import play
 from tests.node.test_collective import train

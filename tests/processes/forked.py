@@ -22,11 +22,11 @@ from tests.node.processes import Daemon
 
 _CLONE_NEWNET: Final = 0x40000000
 _LOADED_BEFORE: Final = [
-    "node.cli.commands.run",
-    "node.assembly.daemon",
-    "node.assembly.training",
-    "swarm.gossip.mode",
-    "swarm.pipeline.mode",
+    "murmura.node.cli.commands.run",
+    "murmura.node.assembly.daemon",
+    "murmura.node.assembly.training",
+    "murmura.swarm.gossip.mode",
+    "murmura.swarm.pipeline.mode",
     "tests.processes.points",
 ]
 
@@ -113,7 +113,7 @@ def _be_a_node(
         os.dup2(opened, descriptor)
         os.close(opened)
     sys.argv = ["murmura", *arguments]
-    from node.cli import main
+    from murmura.node.cli import main
     from tests.processes.points import install
 
     install(Path(witness))

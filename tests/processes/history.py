@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 
-from protocols.pipeline.view import Record, View, coverage_problem
+from murmura.protocols.pipeline.view import Record, View, coverage_problem
 
 States = Mapping[tuple[int, int], Iterable[str]]
 """(stage, step) -> hashes of the parameters that a node had there."""

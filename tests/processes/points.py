@@ -88,12 +88,12 @@ def _gives(_self: Any, _channel: Any, head: Any, reply: Any) -> bool:
     return is_part and bool(getattr(reply, "tensors", ()))
 
 
-_STAGE: Final = "swarm.pipeline.hosted_stage:HostedStage"
-_HOST: Final = "swarm.pipeline.stage_host:StageHost"
-_TRAINER: Final = "swarm.pipeline.trainer_shell:TrainerShell"
-_REDUCTION: Final = "swarm.pipeline.reduction:Reduction"
-_PEER: Final = "swarm.pipeline.peer:PipelinePeer"
-_CASTS: Final = "swarm.calls.casts:Outboxes"
+_STAGE: Final = "murmura.swarm.pipeline.hosted_stage:HostedStage"
+_HOST: Final = "murmura.swarm.pipeline.stage_host:StageHost"
+_TRAINER: Final = "murmura.swarm.pipeline.trainer_shell:TrainerShell"
+_REDUCTION: Final = "murmura.swarm.pipeline.reduction:Reduction"
+_PEER: Final = "murmura.swarm.pipeline.peer:PipelinePeer"
+_CASTS: Final = "murmura.swarm.calls.casts:Outboxes"
 
 POINTS: Final = (
     # A member that serves a microbatch.
@@ -108,7 +108,7 @@ POINTS: Final = (
     Point("backward wanted", _TRAINER, "_ask_stage", "before", _asks("backward")),
     # A member that reduces.
     Point("reduction asked", _PEER, "_start_reduce", "before"),
-    Point("gradient sent", "swarm.calls.service:Service", "_send_reply", "after", _gives),
+    Point("gradient sent", "murmura.swarm.calls.service:Service", "_send_reply", "after", _gives),
     Point("gradient received", _REDUCTION, "_pull", "after", _pulls(summed=False)),
     Point("sum received", _REDUCTION, "_pull", "after", _pulls(summed=True)),
     Point("reduced", _REDUCTION, "reduce", "after"),

@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from node.errors import NodeError
-from protocols.pipeline.view import Record
-from swarm.data.text import read_text
-from swarm.pipeline.journal import read_journal
+from murmura.node.errors import NodeError
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.data.text import read_text
+from murmura.swarm.pipeline.journal import read_journal
 from tests.node.processes import Daemon, daemons
 from tests.patience import PATIENCE_S
 from tests.processes.forked import ForkedDaemon

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.host.identity import Identity
+from murmura.node.host.identity import Identity
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
 

@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from protocols.pipeline.view import Record
+from murmura.protocols.pipeline.view import Record
 from tests.node.demo.pipeline.records import PEERS, Log, members
 from tests.processes.history import check_counted_once, check_same_states, one_history
 

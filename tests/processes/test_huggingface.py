@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from node.control.local import stop_all
+from murmura.node.control.local import stop_all
 from tests.node.processes import daemons, murmura
 from tests.patience import PATIENCE_S
 from tests.processes.forked import ForkedDaemon

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.host.identity import Identity
-from protocols.pipeline.term import history_of
-from protocols.pipeline.view import Record
-from swarm.pipeline.journal import read_journal
+from murmura.node.host.identity import Identity
+from murmura.protocols.pipeline.term import history_of
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.pipeline.journal import read_journal
 from tests.processes.forked import ForkedDaemon
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm

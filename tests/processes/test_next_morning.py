@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from node import exit_codes
-from node.control.local import stop_all
-from node.demo.scenarios.gossip.plan import run_text
+from murmura.node import exit_codes
+from murmura.node.control.local import stop_all
+from murmura.node.demo.scenarios.gossip.plan import run_text
 from tests.node.processes import Daemon, daemons
 from tests.processes.forked import ForkedDaemon
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from node.control.local import MURMURA
-from node.host.limits import usage_of
+from murmura.node.control.local import MURMURA
+from murmura.node.host.limits import usage_of
 from tests.node.processes import Daemon, daemons, environment
 from tests.patience import PATIENCE_S
 from tests.processes.swarm import write_run_file

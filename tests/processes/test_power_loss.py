@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.host.identity import Identity
-from protocols.ids import RunID
-from swarm.pipeline.vote_file import Kept, read_vote
+from murmura.node.host.identity import Identity
+from murmura.protocols.ids import RunID
+from murmura.swarm.pipeline.vote_file import Kept, read_vote
 from tests.processes.forked import ForkedDaemon
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from node import exit_codes
-from node.demo.scenarios.pipeline.accounts import audit
-from node.demo.scenarios.pipeline.comparison import compare
-from node.demo.scenarios.pipeline.figures import PARAMETER_DIFFERENCE_MAX
-from node.host.identity import Identity
-from protocols.ids import PeerID
-from protocols.pipeline.view import Record
+from murmura.node import exit_codes
+from murmura.node.demo.scenarios.pipeline.accounts import audit
+from murmura.node.demo.scenarios.pipeline.comparison import compare
+from murmura.node.demo.scenarios.pipeline.figures import PARAMETER_DIFFERENCE_MAX
+from murmura.node.host.identity import Identity
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Record
 from tests.node.processes import Daemon
 from tests.patience import PATIENCE_S
 from tests.processes.forked import ForkedDaemon

@@ -11,10 +11,10 @@ import torch
 from safetensors.torch import load_file
 from torch import Tensor
 
-from node.control.local import stop_all
-from node.demo.scenarios.pipeline.accounts import audit
-from protocols.run import StartSpec
-from protocols.schema import decode
+from murmura.node.control.local import stop_all
+from murmura.node.demo.scenarios.pipeline.accounts import audit
+from murmura.protocols.run import StartSpec
+from murmura.protocols.schema import decode
 from tests.processes.forked import ForkedDaemon
 from tests.processes.swarm import (
     MICROBATCHES,

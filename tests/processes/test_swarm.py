@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from node import exit_codes
+from murmura.node import exit_codes
 from tests.node.processes import Daemon
 from tests.patience import PATIENCE_S
 from tests.processes.points import done_in_step, order

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from node import exit_codes
-from node.errors import ConfigError
-from node.run.file import run_from_plain
+from murmura.node import exit_codes
+from murmura.node.errors import ConfigError
+from murmura.node.run.file import run_from_plain
 from tests.node.processes import PATIENCE_S, Daemon, daemons
 from tests.processes import toy_mode
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from node.control.local import LocalNode
+from murmura.node.control.local import LocalNode
 from tests.node.processes import REPOSITORY, environment, write_run_file
 
 pytestmark = pytest.mark.process

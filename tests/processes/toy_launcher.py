@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from node.cli.entry import run
-from node.modes import register
+from murmura.node.cli.entry import run
+from murmura.node.modes import register
 from tests.processes.toy_mode import INFO, ToySpec
 
 register(INFO, ToySpec)

@@ -12,16 +12,16 @@ from typing import Annotated, Any
 
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from protocols.schema import Range, SchemaError, decode, encode
-from swarm.calls import Answer, CallError, CallTimeoutError, Incoming, PeerUnreachableError
-from swarm.calls.endpoints import Endpoint
-from swarm.mode import ExportRefusedError, Progress, RunContext
-from swarm.mode_info import ModeInfo
-from swarm.presence import Presence
-from swarm.resources import Resources
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Range, SchemaError, decode, encode
+from murmura.swarm.calls import Answer, CallError, CallTimeoutError, Incoming, PeerUnreachableError
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.mode_info import ModeInfo
+from murmura.swarm.presence import Presence
+from murmura.swarm.resources import Resources
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

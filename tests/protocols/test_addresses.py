@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.addresses import (
+from murmura.protocols.addresses import (
     address_problem,
     announce_problem,
     listen_problem,
     with_announced_ports,
 )
-from protocols.invite import dial_problem
+from murmura.protocols.invite import dial_problem
 from tests.fakes.signer import SeededSigner
 
 PEER = SeededSigner(1).peer_id

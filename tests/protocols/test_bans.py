@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from protocols.bans import BANS_MAX, Ban, Bans
-from protocols.ids import PeerID
+from murmura.protocols.bans import BANS_MAX, Ban, Bans
+from murmura.protocols.ids import PeerID
 
 LIAR, OTHER = PeerID(b"liar"), PeerID(b"other")
 

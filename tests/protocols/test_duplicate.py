@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from protocols.duplicate import Duplicate, Start, judge
+from murmura.protocols.duplicate import Duplicate, Start, judge
 
 OURS = Start(1000.0, 7)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import itertools
 
-from protocols.founding import Founding, founder_of, founding
-from protocols.ids import PeerID
+from murmura.protocols.founding import Founding, founder_of, founding
+from murmura.protocols.ids import PeerID
 
 A, B, C, D = (PeerID(bytes([0, index])) for index in range(1, 5))
 NAMED = (C, A, D, B)

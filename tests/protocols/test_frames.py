@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.frames import (
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.frames import (
     DTYPE_BYTES,
     PREFIX_BYTES,
     FrameKind,

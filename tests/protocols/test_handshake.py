@@ -8,8 +8,8 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from protocols.handshake import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.handshake import (
     check_hello,
     decode_error_reply_untrusted,
     decode_hello_untrusted,
@@ -18,9 +18,9 @@ from protocols.handshake import (
     prove_run_key,
     with_proof,
 )
-from protocols.ids import PeerID, RunID
-from protocols.replies import ErrorReply, Hello, Welcome
-from protocols.schema import encode
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.replies import ErrorReply, Hello, Welcome
+from murmura.protocols.schema import encode
 from tests.protocols.test_frames import messages
 
 RUN = RunID(bytes(range(32)))

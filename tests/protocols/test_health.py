@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.health import Facts, Health
+from murmura.protocols.health import Facts, Health
 
 
 def steps(health: Health, *, every_s: float, count: int, from_s: float = 0.0) -> float:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.errors import RemoteProtocolError
-from protocols.helping import GONE_S, Beginning, begin_reply_untrusted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.helping import GONE_S, Beginning, begin_reply_untrusted
 from tests.fakes.signer import SeededSigner
 
 FIRST, SECOND = (SeededSigner(number).peer_id for number in range(2))

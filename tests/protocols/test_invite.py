@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.ids import PeerID, RunID, base58_encode
-from protocols.invite import (
+from murmura.protocols.ids import PeerID, RunID, base58_encode
+from murmura.protocols.invite import (
     ADDRESSES_MAX,
     PREFIX,
     Invite,

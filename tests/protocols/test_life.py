@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import LocalProtocolError
-from protocols.life import (
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.life import (
     TABLE,
     Drain,
     DrainAsked,

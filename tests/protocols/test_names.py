@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from protocols.names import NAME_MAX, name_bytes, name_problem, name_untrusted
+from murmura.protocols.names import NAME_MAX, name_bytes, name_problem, name_untrusted
 
 
 @pytest.mark.parametrize("name", ["attic", "Omas Laptop", "\u5c4b\u6839\u88cf", "x" * NAME_MAX])

@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from protocols.pausing import (
+from murmura.protocols.pausing import (
     BUSY_S,
     FREE_S,
     UNPLUGGED_S,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.errors import RemoteProtocolError
-from protocols.punching import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.punching import (
     Ports,
     PunchRequest,
     addresses_at,
@@ -13,7 +13,7 @@ from protocols.punching import (
     ports_of,
     punch_request_untrusted,
 )
-from protocols.schema import encode
+from murmura.protocols.schema import encode
 from tests.fakes.signer import SeededSigner
 
 PEER = SeededSigner(1).peer_id

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.errors import RemoteProtocolError
-from protocols.reach import Reach, ReachReply, Way, reach_from, reach_request_untrusted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.reach import Reach, ReachReply, Way, reach_from, reach_request_untrusted
 
 AFAR = ReachReply(reached=True, from_afar=True, relays=True)
 AFAR_NOT = ReachReply(reached=False, from_afar=True, relays=True)

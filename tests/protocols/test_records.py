@@ -10,11 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.host.identity import verify_signature
-from protocols.errors import LocalProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import RunID
-from protocols.records import (
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import RunID
+from murmura.protocols.records import (
     HORIZON_S,
     LIFETIME_S_MAX,
     RECORD_BYTES_MAX,
@@ -30,7 +30,7 @@ from protocols.records import (
     run_key,
     seal,
 )
-from protocols.schema import encode
+from murmura.protocols.schema import encode
 from tests.fakes.signer import SeededSigner
 
 NOW_S = 1_700_000_000.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import combinations
 
-from protocols.relaying import RELAYS_MAX, Circuits, RelayLimits, Verdict, relays_between
+from murmura.protocols.relaying import RELAYS_MAX, Circuits, RelayLimits, Verdict, relays_between
 from tests.fakes.signer import SeededSigner
 
 PEERS = [SeededSigner(number).peer_id for number in range(40)]

@@ -11,12 +11,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.collective.settings import CollectiveSpec
-from protocols.errors import RemoteProtocolError
-from protocols.ids import RunID
-from protocols.moe.settings import MoeSpec
-from protocols.pipeline.settings import PipelineSpec
-from protocols.run import (
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.pipeline.settings import PipelineSpec
+from murmura.protocols.run import (
     RUN_BYTES_MAX,
     AdamWSpec,
     ByteTransformerSpec,
@@ -29,7 +29,7 @@ from protocols.run import (
     run_from_plain,
     start_digest,
 )
-from protocols.schema import SchemaError
+from murmura.protocols.schema import SchemaError
 
 SPEC = RunSpec(name="try", data=TextSpec(pattern="{stdlib}/**/*.py", sha256="0" * 64))
 GOLDEN = [

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.ids import PeerID
-from protocols.schema import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import (
     SIZE_DEFAULT,
     Fraction,
     Positive,

@@ -8,9 +8,9 @@ from typing import Any
 import msgpack
 import pytest
 
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import DigitsSpec, MlpSpec, RunSpec, SecuritySpec, run_from_plain
-from protocols.schema import SchemaError
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import DigitsSpec, MlpSpec, RunSpec, SecuritySpec, run_from_plain
+from murmura.protocols.schema import SchemaError
 
 SPEC = CollectiveSpec(local_steps=5, aggregate="clip")
 VERIFIED: dict[str, Any] = {

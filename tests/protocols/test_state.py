@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.core import Tick
-from protocols.ids import PeerID
-from protocols.state import (
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.state import (
     DonorsLeft,
     Effect,
     FetchBroken,

@@ -14,9 +14,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Final
 
-from node import exit_codes
-from node.errors import NodeError
-from node.host.limits import family
+from murmura.node import exit_codes
+from murmura.node.errors import NodeError
+from murmura.node.host.limits import family
 from tests.processes.forked import ForkedDaemon
 from tests.processes.points import POINTS, done_in_step, order
 from tests.processes.swarm import ProcessSwarm, child, pipeline

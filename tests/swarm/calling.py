@@ -10,14 +10,14 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from protocols.frames import FrameKind, Limits, TensorSpec, encode_frame
-from protocols.handshake import protocol_of
-from protocols.ports import Stream
-from protocols.replies import Hello
-from protocols.schema import encode
-from swarm.calls import Answer, Caller, Guard, Incoming, Pace, Service, WireTensor
-from swarm.calls.channel import Channel
-from swarm.calls.traffic import Traffic
+from murmura.protocols.frames import FrameKind, Limits, TensorSpec, encode_frame
+from murmura.protocols.handshake import protocol_of
+from murmura.protocols.ports import Stream
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Pace, Service, WireTensor
+from murmura.swarm.calls.channel import Channel
+from murmura.swarm.calls.traffic import Traffic
 from tests.fakes.host import MemoryHost, MemoryNetwork
 from tests.fakes.signer import SeededSigner
 

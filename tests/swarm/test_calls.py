@@ -8,12 +8,12 @@ import sys
 import pytest
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import RunID
-from protocols.ports import PeerUnreachableError, StreamClosedError
-from protocols.replies import Hello
-from swarm.calls import Answer, CallError, CallTimeoutError, Incoming, Rates, Refusal
-from swarm.calls.channel import allocate, recycle
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
+from murmura.protocols.replies import Hello
+from murmura.swarm.calls import Answer, CallError, CallTimeoutError, Incoming, Rates, Refusal
+from murmura.swarm.calls.channel import allocate, recycle
 from tests.fakes.host import MemoryStream
 from tests.swarm.calling import SERVICE, echo, run, tensor, two_nodes
 
@@ -402,7 +402,7 @@ def test_a_slow_but_steady_link_is_no_fault() -> None:
 
 def test_calls_need_no_torch() -> None:
     # A node without torch still answers public questions, and READY comes before torch is imported.
-    code = "import sys, swarm.calls; print([m for m in ('torch', 'numpy', 'asyncio') if m in sys.modules])"
+    code = "import sys, murmura.swarm.calls; print([m for m in ('torch', 'numpy', 'asyncio') if m in sys.modules])"
     result = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True
     )

@@ -8,14 +8,14 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import PREFIX_BYTES, FrameKind, Limits, TensorSpec, encode_frame
-from protocols.handshake import check_hello, protocol_of
-from protocols.ids import PeerID, RunID
-from protocols.ports import Stream, StreamClosedError
-from protocols.replies import ErrorReply, Hello
-from protocols.schema import encode
-from swarm.calls import Answer, CallError, Guard, GuardLimits, Incoming, Pace
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import PREFIX_BYTES, FrameKind, Limits, TensorSpec, encode_frame
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Stream, StreamClosedError
+from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, CallError, Guard, GuardLimits, Incoming, Pace
 from tests.swarm.calling import HELLO, SERVICE, Pair, echo, run, tensor, two_nodes
 
 pytestmark = pytest.mark.trio

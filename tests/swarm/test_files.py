@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from protocols.ids import PeerID
-from protocols.replies import Hello
-from swarm.calls import Answer, Caller, Guard, Incoming, Service
-from swarm.files.fetching import FileFetcher
-from swarm.files.giving import GivenFiles
-from swarm.files.manifests import FILES_SERVICE
-from swarm.hosting.compute import ComputeThread
-from swarm.state.chunks import FetchError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Service
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.giving import GivenFiles
+from murmura.swarm.files.manifests import FILES_SERVICE
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.chunks import FetchError
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 
-from protocols.handshake import check_hello, protocol_of
-from protocols.ids import PeerID, RunID
-from protocols.ports import Stream
-from protocols.replies import ErrorReply, Hello
-from swarm.calls import Caller, CallError, Guard, GuardLimits, Service
-from swarm.calls.guard import Pool
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.ports import Stream
+from murmura.protocols.replies import ErrorReply, Hello
+from murmura.swarm.calls import Caller, CallError, Guard, GuardLimits, Service
+from murmura.swarm.calls.guard import Pool
 from tests.fakes.host import MemoryHost, MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.swarm.calling import HELLO, echo, run

@@ -10,17 +10,17 @@ import pytest
 from tests.patience import PATIENCE_S
 
 LIGHT = (
-    "swarm.hosting.batching",
-    "swarm.hosting.compute",
-    "swarm.hosting.errors",
-    "swarm.pipeline.shapes",
-    "swarm.models.cut",
-    "swarm.data.sequences",
-    "swarm.hosting.schedule",
-    "swarm.data.text",
-    "swarm.state.fetch",
-    "swarm.state.manifest",
-    "swarm.hosting.threads",
+    "murmura.swarm.hosting.batching",
+    "murmura.swarm.hosting.compute",
+    "murmura.swarm.hosting.errors",
+    "murmura.swarm.pipeline.shapes",
+    "murmura.swarm.models.cut",
+    "murmura.swarm.data.sequences",
+    "murmura.swarm.hosting.schedule",
+    "murmura.swarm.data.text",
+    "murmura.swarm.state.fetch",
+    "murmura.swarm.state.manifest",
+    "murmura.swarm.hosting.threads",
 )
 
 

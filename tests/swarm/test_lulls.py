@@ -6,8 +6,8 @@ import pytest
 import trio
 import trio.testing
 
-from protocols.ids import PeerID
-from swarm.calls.lulls import LULL_S_MAX, Lulls
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls.lulls import LULL_S_MAX, Lulls
 from tests.fakes.signer import SeededSigner
 from tests.swarm.calling import run
 

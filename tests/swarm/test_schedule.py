@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.run import AdamWSpec
-from swarm.hosting.schedule import is_decayed, learning_rate
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.schedule import is_decayed, learning_rate
 
 SPEC = AdamWSpec(lr=1.0, lr_min=0.1, warmup_steps=4)
 

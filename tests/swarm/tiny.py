@@ -7,10 +7,10 @@ import random
 import torch
 from torch import Tensor
 
-from protocols.pipeline.settings import PipelineSpec
-from protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
-from swarm.data.sequences import Dataset, TokenBatch
-from swarm.pipeline.data import dataset_of
+from murmura.protocols.pipeline.settings import PipelineSpec
+from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
+from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.pipeline.data import dataset_of
 
 # Tiny tensors gain nothing from a second core, and torch's threads stall when another program keeps it busy.
 torch.set_num_threads(1)

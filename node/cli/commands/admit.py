@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
-from node.cli.options import connect, json_option, node_options, print_json
-from protocols.shown import shown
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.protocols.shown import shown
 
 
 @click.command()

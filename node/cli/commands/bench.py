@@ -7,12 +7,12 @@ from pathlib import Path
 
 import click
 
-from node import exit_codes
-from node.cli.options import json_option, node_options, print_json
-from node.errors import ConfigError
-from node.host.limits import processor
-from node.run.forecast import forecast_lines
-from protocols.shown import shown
+from murmura.node import exit_codes
+from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.node.errors import ConfigError
+from murmura.node.host.limits import processor
+from murmura.node.run.forecast import forecast_lines
+from murmura.protocols.shown import shown
 
 
 @click.command()
@@ -36,9 +36,9 @@ def command(
     config_file: str | None,
 ) -> int:
     """Measure what this machine can do for the run in RUN_FILE, or the one in the settings. Starts no node."""
-    from node.host.config import load
-    from node.run.bench import measure
-    from node.run.membership import resolve
+    from murmura.node.host.config import load
+    from murmura.node.run.bench import measure
+    from murmura.node.run.membership import resolve
 
     flags = {"state_dir": state_dir, "runtime_dir": runtime_dir, "run": run_file, "data": data}
     effective = load(

@@ -10,21 +10,21 @@ from typing import Any
 
 import click
 
-from node import exit_codes
-from node.cli.options import connect, json_option, node_options, paths_of, print_json
-from node.cli.render import start_table
-from node.errors import NodeError
-from node.host.clock import unix_s
-from node.modes import info_of
-from node.run.disk import checkpoint_bytes, checkpoint_folders
-from node.run.file_places import with_model_folder
-from node.run.last_run import last_run_of
-from protocols.errors import RemoteProtocolError
-from protocols.ids import RunID
-from protocols.run import RunSpec, StartSpec, run_from_canonical_bytes_untrusted
-from protocols.schema import encode
-from protocols.shown import duration, shown
-from swarm.state.checkpoint import (
+from murmura.node import exit_codes
+from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
+from murmura.node.cli.render import start_table
+from murmura.node.errors import NodeError
+from murmura.node.host.clock import unix_s
+from murmura.node.modes import info_of
+from murmura.node.run.disk import checkpoint_bytes, checkpoint_folders
+from murmura.node.run.file_places import with_model_folder
+from murmura.node.run.last_run import last_run_of
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec, StartSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.schema import encode
+from murmura.protocols.shown import duration, shown
+from murmura.swarm.state.checkpoint import (
     FOLDER,
     WHOLE,
     Checkpoint,
@@ -33,7 +33,7 @@ from swarm.state.checkpoint import (
     scan,
     verify,
 )
-from swarm.state.start import whole_starts
+from murmura.swarm.state.start import whole_starts
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,7 +203,7 @@ def _export(
         )
     spec = next(iter(specs.values()))
     assert spec is not None
-    from node.run.checkpoint_export import export_checkpoints  # loads torch
+    from murmura.node.run.checkpoint_export import export_checkpoints  # loads torch
 
     found = [c for run in runs for c in run.checkpoints]
     return export_checkpoints(path, spec, found, step=step, merge=merge)

@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
-from node.cli.options import json_option, node_options, print_json
-from node.host.config import Effective, Setting, load
-from node.run.new import toml
-from protocols.shown import shown
+from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.node.host.config import Effective, Setting, load
+from murmura.node.run.new import toml
+from murmura.protocols.shown import shown
 
 
 @click.group()
@@ -50,8 +50,8 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
     lines: list[str] = []
     report: dict[str, Any] = {"schema_version": 1, "ok": True}
     if chosen := run_file or loaded.config.run:
-        from node.modes import info_of
-        from node.run.file import (
+        from murmura.node.modes import info_of
+        from murmura.node.run.file import (
             check_data,
             check_wishes,
             data_place,
@@ -60,8 +60,8 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
             options_of,
             read_run_file,
         )
-        from node.run.forecast import check_fits, forecast_lines, forecasts
-        from node.run.start import start_lines
+        from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
+        from murmura.node.run.start import start_lines
 
         known = known_here(loaded.config, loaded.paths)
         spec = read_run_file(Path(chosen).expanduser(), known=known)
@@ -113,7 +113,7 @@ def data(
 
     Above it stands what is read there, and what is left out and why.
     """
-    from node.cli.data_section import documents_section, is_plain, text_section
+    from murmura.node.cli.data_section import documents_section, is_plain, text_section
 
     is_library = pattern.startswith("{stdlib}")
     if pattern and not is_library:
@@ -141,8 +141,8 @@ def _load(state_dir: str | None, runtime_dir: str | None, config_file: str | Non
 
 
 def _check_invite(text: str) -> None:
-    from node.errors import ConfigError
-    from protocols.invite import InviteError, invite_from_text
+    from murmura.node.errors import ConfigError
+    from murmura.protocols.invite import InviteError, invite_from_text
 
     try:
         invite_from_text(text)

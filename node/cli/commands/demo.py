@@ -7,7 +7,7 @@ from typing import Literal
 
 import click
 
-from node.cli.options import json_option
+from murmura.node.cli.options import json_option
 
 
 @click.command()
@@ -78,8 +78,8 @@ def command(
         )
     if attackers and attackers > 1 and mode == "pipeline":
         raise click.UsageError("a pipeline's demo has --attackers 1")
-    from node.demo.main import run
-    from node.demo.result import Options
+    from murmura.node.demo.main import run
+    from murmura.node.demo.result import Options
 
     return run(
         Options(

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from node import exit_codes
-from node.cli.options import json_option, node_options, print_json
-from protocols.shown import shown
+from murmura.node import exit_codes
+from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.protocols.shown import shown
 
 
 @click.command()
@@ -29,8 +29,8 @@ def command(
     config_file: str | None,
 ) -> int:
     """Look for what could keep a node on this machine from working; exit 1 when something is found."""
-    from node.doctor.checks import examine
-    from node.host.config import load
+    from murmura.node.doctor.checks import examine
+    from murmura.node.host.config import load
 
     flags = {"state_dir": state_dir, "runtime_dir": runtime_dir, "join": join, "listen": listen}
     effective = load(

@@ -8,12 +8,12 @@ from typing import Any
 
 import click
 
-from node import exit_codes
-from node.cli.options import connect, json_option, node_options, print_json
-from node.control.client import ControlClient
-from node.errors import ControlError, LostError, NodeError, NotRunningError
-from node.modes import MODES, info_of
-from protocols.shown import shown
+from murmura.node import exit_codes
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.control.client import ControlClient
+from murmura.node.errors import ControlError, LostError, NodeError, NotRunningError
+from murmura.node.modes import MODES, info_of
+from murmura.protocols.shown import shown
 
 DEADLINE_S_MAX = 3600.0
 """The daemon takes no longer ones."""

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import click
 
-from node.cli.heat import heat_lines
-from node.cli.options import connect, json_option, node_options, print_json
-from node.errors import NodeError
-from protocols.shown import shown
+from murmura.node.cli.heat import heat_lines
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.errors import NodeError
+from murmura.protocols.shown import shown
 
 _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age")
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from node.cli.options import connect, json_option, node_options, print_json
-from node.cli.render import start_table
-from node.errors import NotRunningError
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.render import start_table
+from murmura.node.errors import NotRunningError
 
 _EXPORT_S = 600.0
 
@@ -56,7 +56,7 @@ def command(
             where = str(path.absolute())
             answer = client.call("export", timeout_s=_EXPORT_S, path=where, **options)
     except NotRunningError:
-        from node.cli.commands.checkpoints import export_last_run
+        from murmura.node.cli.commands.checkpoints import export_last_run
 
         # What the others have is not to be had without a node.
         found = None if checkpoint or consensus else export_last_run(path, merge=merged, **places)

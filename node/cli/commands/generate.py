@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from protocols.shown import shown_lines
+from murmura.protocols.shown import shown_lines
 
 
 @click.command()
@@ -31,13 +31,13 @@ from protocols.shown import shown_lines
 )
 def command(*, model: Path, prompt: str, length: int, temperature: float, seed: int | None) -> None:
     """Let MODEL, which `murmura export` wrote, go on with PROMPT. A folder of `save_pretrained` will do as well."""
-    from node.host.container import cores_available
-    from swarm.hosting.threads import load_torch
+    from murmura.node.host.container import cores_available
+    from murmura.swarm.hosting.threads import load_torch
 
     load_torch(
         cores_available()
     )  # first of all: beside a node that trains, threads that spin are many times slower
-    from node.run.model import open_model
+    from murmura.node.run.model import open_model
 
     opened = open_model(model)
     click.echo(prompt, nl=False)

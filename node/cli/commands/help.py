@@ -13,7 +13,9 @@ import click
 @click.pass_context
 def command(context: click.Context, *, topic: str | None) -> None:
     """Print a chapter of the manual, an example, or what `murmura TOPIC --help` prints; without TOPIC, their names."""
-    chapters = {chapter.name: chapter for chapter in files("node.cli").joinpath("topics").iterdir()}
+    chapters = {
+        chapter.name: chapter for chapter in files("murmura.node.cli").joinpath("topics").iterdir()
+    }
     if topic is None:
         for name in sorted(chapters):
             click.echo(f"murmura help {name:<20}{_title(chapters[name])}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import connect, json_option, node_options, print_json
 
 
 @click.command()

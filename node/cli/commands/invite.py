@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from node.cli.options import connect, json_option, node_options, print_json
-from node.doctor.from_outside import only_at_home, what_to_do
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.doctor.from_outside import only_at_home, what_to_do
 
 
 @click.command()

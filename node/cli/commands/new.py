@@ -62,8 +62,8 @@ def command(
 
 def _guest_list() -> str:
     """Return the table that makes this machine's node the run's owner. Raises NodeError."""
-    from node.host.config import load
-    from node.host.identity import Identity
+    from murmura.node.host.config import load
+    from murmura.node.host.identity import Identity
 
     paths = load({}).paths
     paths.prepare()
@@ -73,9 +73,9 @@ def _guest_list() -> str:
 
 def model_on_disk(model: str) -> str:
     """Return where the model is that somebody names, after fetching one of the Hugging Face hub. Raises ConfigError."""
-    from node.errors import ConfigError
-    from swarm.data.errors import DataError
-    from swarm.huggingface.hub import download, is_hub_name
+    from murmura.node.errors import ConfigError
+    from murmura.swarm.data.errors import DataError
+    from murmura.swarm.huggingface.hub import download, is_hub_name
 
     if not is_hub_name(model):
         return model
@@ -93,8 +93,8 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
       folder: where such files are kept; private to the node.
       model: a model folder, if that is to be trained.
     """
-    from node.host.files import write_atomically
-    from node.host.paths import make_private_dir
+    from murmura.node.host.files import write_atomically
+    from murmura.node.host.paths import make_private_dir
 
     pattern = str(Path(place).expanduser().absolute())
     named = pattern if not model else f"{pattern}\0{Path(model).expanduser().absolute()}"
@@ -130,11 +130,11 @@ def run_file_for(
       stages: that a pipeline cuts the model in; 0: each machine has the whole model.
       rank: of adapters; 0: the model itself is trained.
     """
-    from node.cli.data_section import text_at
-    from node.errors import ConfigError
-    from node.host.container import cores_available
-    from node.run.new import name_of, new_run
-    from swarm.data.errors import DataError
+    from murmura.node.cli.data_section import text_at
+    from murmura.node.errors import ConfigError
+    from murmura.node.host.container import cores_available
+    from murmura.node.run.new import name_of, new_run
+    from murmura.swarm.data.errors import DataError
 
     # A service has another working folder than the person who asks.
     pattern = str(Path(place).expanduser().absolute())
@@ -142,16 +142,16 @@ def run_file_for(
     if not model:
         text = text_at(pattern, encoding)
         return new_run(name, text.table, text.comments, text_bytes=text.bytes, cores=cores)
-    from node.run.new_tuned import new_tuned_run
-    from swarm.huggingface.chat import turns_of
-    from swarm.huggingface.cutting import check_cut
-    from swarm.huggingface.folder import GGUF_SUFFIX
-    from swarm.huggingface.opening import describe
+    from murmura.node.run.new_tuned import new_tuned_run
+    from murmura.swarm.huggingface.chat import turns_of
+    from murmura.swarm.huggingface.cutting import check_cut
+    from murmura.swarm.huggingface.folder import GGUF_SUFFIX
+    from murmura.swarm.huggingface.opening import describe
 
     try:
         folder = Path(model_on_disk(model)).expanduser().absolute()
         if folder.suffix == GGUF_SUFFIX:
-            from swarm.huggingface.gguf import unpack_gguf
+            from murmura.swarm.huggingface.gguf import unpack_gguf
 
             folder = unpack_gguf(folder)
         spec, has_weights = describe(folder, tied=False if stages else None, rank=rank)

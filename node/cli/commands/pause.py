@@ -8,11 +8,11 @@ from typing import Any, Final
 
 import click
 
-from node import exit_codes
-from node.cli.commands.drain import waits_for
-from node.cli.options import connect, json_option, node_options, print_json
-from node.errors import ControlError, NodeError, NotRunningError
-from protocols.shown import shown
+from murmura.node import exit_codes
+from murmura.node.cli.commands.drain import waits_for
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.errors import ControlError, NodeError, NotRunningError
+from murmura.protocols.shown import shown
 
 _SPAN: Final = re.compile(r"(?:(\d+(?:\.\d+)?)([smhd]))")
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}

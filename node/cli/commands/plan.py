@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from node import exit_codes
-from node.cli.options import json_option, print_json
-from node.run.plan import recommended
-from protocols.shown import duration, shown
+from murmura.node import exit_codes
+from murmura.node.cli.options import json_option, print_json
+from murmura.node.run.plan import recommended
+from murmura.protocols.shown import duration, shown
 
 if TYPE_CHECKING:
-    from node.run.planning import Planned
+    from murmura.node.run.planning import Planned
 
 _MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])bit(?:/s)?)?", re.IGNORECASE)
 _SIZES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
@@ -64,9 +64,9 @@ def command(
 
     This machine's speed is measured; the others are taken to be like it, all in training all the time.
     """
-    from node.host.config import load
-    from node.run.file import read_run_file
-    from node.run.planning import plans
+    from murmura.node.host.config import load
+    from murmura.node.run.file import read_run_file
+    from murmura.node.run.planning import plans
 
     wanted = {"threads": threads, "device": device, "data": data}
     config = load({key: value for key, value in wanted.items() if value}).config

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from node import exit_codes
-from node.cli.options import connect, json_option, node_options, print_json
+from murmura.node import exit_codes
+from murmura.node.cli.options import connect, json_option, node_options, print_json
 
 
 @click.command()

@@ -11,9 +11,9 @@ from typing import Any, NoReturn
 
 import click
 
-from node import exit_codes
-from node.host.config import KEYS, Effective, NodeConfig, flag_name, kind_of, load
-from node.host.logs import flush_all
+from murmura.node import exit_codes
+from murmura.node.host.config import KEYS, Effective, NodeConfig, flag_name, kind_of, load
+from murmura.node.host.logs import flush_all
 
 _HELP = {
     "run": "A run file: start that run, or take part in it.",
@@ -100,7 +100,7 @@ def _text(default: Any) -> str:
 
 def _on_text(effective: Effective, text: str) -> Effective:
     """Return the settings of a node that trains on this text. Raises NodeError."""
-    from node.cli.commands.new import kept_run_file
+    from murmura.node.cli.commands.new import kept_run_file
 
     config = effective.config
     if config.join or config.run:
@@ -135,11 +135,11 @@ def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any
     Every flag can also be a line of the settings file or a MURMURA_ variable; `murmura config show` lists them.
     """
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
-    from node.run.last_run import with_last_run
+    from murmura.node.run.last_run import with_last_run
 
     effective = load(given, config_file=Path(config_file) if config_file else None)
     if effective.config.model:
-        from node.cli.commands.new import model_on_disk
+        from murmura.node.cli.commands.new import model_on_disk
 
         config = dataclasses.replace(effective.config, model=model_on_disk(effective.config.model))
         effective = dataclasses.replace(effective, config=config)
@@ -147,14 +147,14 @@ def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any
         effective = _on_text(effective, text)
     effective = with_last_run(effective)
     if effective.config.run:
-        from node.run.file import check_wishes, known_here, options_of, read_run_file
-        from node.run.forecast import check_fits
+        from murmura.node.run.file import check_wishes, known_here, options_of, read_run_file
+        from murmura.node.run.forecast import check_fits
 
         known = known_here(effective.config, effective.paths)
         run = read_run_file(Path(effective.config.run).expanduser(), known=known)
         check_wishes(run, options_of(effective.config))
         check_fits(run, effective.config)
-    from node.assembly.daemon import run_daemon
+    from murmura.node.assembly.daemon import run_daemon
 
     run_daemon(effective, new_epoch=new_epoch)
     _exit_now()

@@ -10,12 +10,12 @@ from typing import Any
 
 import click
 
-from node import exit_codes
-from node.cli.options import connect, json_option, node_options, print_json
-from node.control.client import ControlClient
-from node.errors import ControlError
-from node.light.ask import status_of
-from protocols.shown import shown
+from murmura.node import exit_codes
+from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.control.client import ControlClient
+from murmura.node.errors import ControlError
+from murmura.node.light.ask import status_of
+from murmura.protocols.shown import shown
 
 _WATCH_S = 1.0
 
@@ -70,7 +70,7 @@ def command(
 
 def _watch(connect_to_node: Callable[[], ControlClient]) -> int:
     """Draw until Ctrl-C. Each turn connects anew: the daemon may have been started again."""
-    from node.cli.watch import watch
+    from murmura.node.cli.watch import watch
 
     def ask() -> dict[str, Any]:
         with connect_to_node() as client:
@@ -86,7 +86,7 @@ def _show(report: dict[str, Any], *, as_json: bool, everything: bool) -> None:
     if as_json:
         print_json(report)
         return
-    from node.cli.render import status_lines
+    from murmura.node.cli.render import status_lines
 
     for line in status_lines(report, everything=everything):
         click.echo(line)
@@ -108,7 +108,7 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
 
 
 def _refuse_wrong_address(address: str) -> None:
-    from protocols.invite import dial_problem
+    from murmura.protocols.invite import dial_problem
 
     problem = dial_problem(address)
     if problem is not None:

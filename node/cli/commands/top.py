@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from node import exit_codes
-from node.cli.options import json_option, print_json
-from node.light.ask import Asker
-from protocols.invite import dial_problem
-from protocols.shown import duration, shown
+from murmura.node import exit_codes
+from murmura.node.cli.options import json_option, print_json
+from murmura.node.light.ask import Asker
+from murmura.protocols.invite import dial_problem
+from murmura.protocols.shown import duration, shown
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from node.cli.options import json_option, print_json
-from protocols.replies import SOFTWARE_VERSION, WIRE_VERSION
+from murmura.node.cli.options import json_option, print_json
+from murmura.protocols.replies import SOFTWARE_VERSION, WIRE_VERSION
 
 
 @click.command()

@@ -12,13 +12,13 @@ import socket
 import sys
 from pathlib import Path
 
-from node.dht.process import lean_hivemind  # noqa: F401 - must come before hivemind
+from murmura.node.dht.process import lean_hivemind  # noqa: F401 - must come before hivemind
 
 # isort: split
 from hivemind.utils.logging import use_hivemind_log_handler
 
-from node.dht.process.directory_node import DirectoryNode
-from node.dht.process.serving import serve
+from murmura.node.dht.process.directory_node import DirectoryNode
+from murmura.node.dht.process.serving import serve
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +52,9 @@ def _die_with_parent() -> None:
 def main() -> int:
     """Parse the arguments and serve."""
     _die_with_parent()
-    parser = argparse.ArgumentParser(prog="node.dht.process", description="Started by the daemon.")
+    parser = argparse.ArgumentParser(
+        prog="murmura.node.dht.process", description="Started by the daemon."
+    )
     parser.add_argument("--control-fd", type=int, required=True)
     parser.add_argument("--p2pd", type=Path, required=True)
     parser.add_argument("--runtime-dir", type=Path, required=True)

@@ -7,7 +7,7 @@ import logging
 from pathlib import Path
 from typing import Any, Final, assert_never
 
-from node.dht.process import lean_hivemind  # noqa: F401 - must come before hivemind
+from murmura.node.dht.process import lean_hivemind  # noqa: F401 - must come before hivemind
 
 # isort: split
 from hivemind.dht import node as hivemind_node
@@ -17,7 +17,7 @@ from hivemind.p2p import PeerID as HivemindPeerID
 from hivemind.utils import get_dht_time
 from hivemind.utils.multiaddr import Multiaddr
 
-from node.dht.messages import (
+from murmura.node.dht.messages import (
     Answer,
     AskStatistics,
     Found,
@@ -32,17 +32,17 @@ from node.dht.messages import (
     Store,
     Stored,
 )
-from node.dht.process.protocol import (
+from murmura.node.dht.process.protocol import (
     RPC_TIMEOUT_S,
     DirectoryProtocol,
     RecordChecker,
     StoredDictionaries,
     dht_id,
 )
-from node.dht.process.record_store import StoreLimits
-from node.dht.process.search import Search
-from node.host.identity import verify_signature
-from protocols.records import Statement, open_record_untrusted
+from murmura.node.dht.process.record_store import StoreLimits
+from murmura.node.dht.process.search import Search
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.records import Statement, open_record_untrusted
 
 log = logging.getLogger(__name__)
 

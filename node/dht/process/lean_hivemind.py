@@ -10,7 +10,7 @@ import importlib
 import sys
 from typing import Any, Final
 
-from node.host.bare_packages import make_bare
+from murmura.node.host.bare_packages import make_bare
 
 _UTILS: Final = {
     "MSGPackSerializer": "serializer",

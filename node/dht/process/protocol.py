@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from node.dht.process import lean_hivemind  # noqa: F401 - must come before hivemind
+from murmura.node.dht.process import lean_hivemind  # noqa: F401 - must come before hivemind
 
 # isort: split
 from hivemind.dht.protocol import DHTProtocol
@@ -32,16 +32,16 @@ from hivemind.proto import dht_pb2
 from hivemind.utils import get_dht_time
 from hivemind.utils.timed_storage import ValueWithExpiration
 
-from node.dht.messages import RECORDS_MAX, Greeting
-from node.dht.process.allowance import Allowance
-from node.dht.process.batches import MESSAGE_BYTES_MAX, as_many_as_fit, batches
-from node.dht.process.record_store import RecordStore, StoredRecord, StoreLimits
-from node.dht.process.search import Search
-from node.host.identity import verify_signature
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.ids import PeerID
-from protocols.records import RecordRefusedError, Refusal, Statement, open_record_untrusted
+from murmura.node.dht.messages import RECORDS_MAX, Greeting
+from murmura.node.dht.process.allowance import Allowance
+from murmura.node.dht.process.batches import MESSAGE_BYTES_MAX, as_many_as_fit, batches
+from murmura.node.dht.process.record_store import RecordStore, StoredRecord, StoreLimits
+from murmura.node.dht.process.search import Search
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.records import RecordRefusedError, Refusal, Statement, open_record_untrusted
 
 log = logging.getLogger(__name__)
 

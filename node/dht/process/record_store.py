@@ -12,7 +12,7 @@ import heapq
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from protocols.records import Refusal, Statement
+from murmura.protocols.records import Refusal, Statement
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

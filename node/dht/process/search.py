@@ -6,9 +6,9 @@ import asyncio
 import itertools
 from collections.abc import Collection
 
-from node.dht.messages import RECORDS_MAX, Found, FoundRecord
-from node.dht.process.record_store import StoredRecord
-from protocols.ids import PeerID
+from murmura.node.dht.messages import RECORDS_MAX, Found, FoundRecord
+from murmura.node.dht.process.record_store import StoredRecord
+from murmura.protocols.ids import PeerID
 
 
 class Search:

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import TypeAlias
 
-from node.dht.messages import (
+from murmura.node.dht.messages import (
     LENGTH,
     Answer,
     Failed,

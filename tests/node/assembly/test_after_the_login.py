@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from node import exit_codes
-from node.control.local import LOOPBACK
+from murmura.node import exit_codes
+from murmura.node.control.local import LOOPBACK
 from tests.node.processes import Daemon, daemons, environment, murmura, write_run_file
 from tests.patience import PATIENCE_S
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.process
 
 NOHUP = (
     *(sys.executable, "-P", "-c"),
-    "import signal; signal.signal(signal.SIGHUP, signal.SIG_IGN); from node.cli import main; main()",
+    "import signal; signal.signal(signal.SIGHUP, signal.SIG_IGN); from murmura.node.cli import main; main()",
 )
 
 

@@ -11,19 +11,19 @@ from typing import Any
 import pytest
 import trio
 
-from node.assembly.daemon import serve
-from node.assembly.network import Network
-from node.assembly.node import Node
-from node.control.client import ControlClient
-from node.control.server import listen
-from node.errors import BusyError, ControlError, NodeError
-from node.host.config import NodeConfig
-from node.host.identity import Identity
-from node.host.paths import Paths
-from node.host.systemd import Supervisor
-from node.services import Service
-from protocols.life import LifeState
-from swarm.mode import Progress
+from murmura.node.assembly.daemon import serve
+from murmura.node.assembly.network import Network
+from murmura.node.assembly.node import Node
+from murmura.node.control.client import ControlClient
+from murmura.node.control.server import listen
+from murmura.node.errors import BusyError, ControlError, NodeError
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.identity import Identity
+from murmura.node.host.paths import Paths
+from murmura.node.host.systemd import Supervisor
+from murmura.node.services import Service
+from murmura.protocols.life import LifeState
+from murmura.swarm.mode import Progress
 from tests.fakes.directory import MemoryDht
 from tests.fakes.host import MemoryNetwork
 from tests.node.http.client import get

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from node import exit_codes
+from murmura.node import exit_codes
 from tests.node.processes import Daemon, daemons, murmura, write_run_file
 from tests.patience import PATIENCE_S
 
@@ -92,7 +92,7 @@ def test_a_second_signal_leaves_without_draining(tmp_path: Path, started: list[D
 IN_A_GROUP_OF_ITS_OWN = (
     *(sys.executable, "-P", "-c"),
     "import os, signal; os.setpgid(0, 0); signal.signal(signal.SIGHUP, signal.SIG_DFL); "
-    "from node.cli import main; main()",
+    "from murmura.node.cli import main; main()",
 )
 """`murmura`, started as a shell or `timeout` starts a program."""
 

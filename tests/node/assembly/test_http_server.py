@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 import trio
 
-from node.assembly.http_server import HttpServer, load_token, open_server
-from node.assembly.node import Node
-from node.errors import BusyError, ConfigError
-from node.http import listener as listener_module
-from node.http.listener import CONNECTIONS_MAX
+from murmura.node.assembly.http_server import HttpServer, load_token, open_server
+from murmura.node.assembly.node import Node
+from murmura.node.errors import BusyError, ConfigError
+from murmura.node.http import listener as listener_module
+from murmura.node.http.listener import CONNECTIONS_MAX
 from tests.node.http.client import get, send
 from tests.node.nodes import open_world
 from tests.patience import PATIENCE_S

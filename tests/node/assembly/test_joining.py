@@ -12,24 +12,24 @@ import pytest
 import trio
 import trio.testing
 
-from node.assembly.heartbeat import watch_health
-from node.assembly.joining import MemberRecord
-from node.assembly.node import Node
-from node.assembly.public import public_status
-from node.assembly.status import build_status, one_line, unhealthy_reasons
-from node.errors import IdentityTakenError
-from node.host.identity import Identity
-from protocols.duplicate import Start
-from protocols.life import LifeState
-from protocols.pipeline.view import Member, Record
-from protocols.ports import StreamClosedError
-from protocols.replies import Hello
-from protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
-from protocols.schema import decode, encode
-from swarm.calls import Caller, CallError
-from swarm.mode import Progress
-from swarm.pipeline.info import JOURNAL
-from swarm.pipeline.journal import Journal
+from murmura.node.assembly.heartbeat import watch_health
+from murmura.node.assembly.joining import MemberRecord
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.public import public_status
+from murmura.node.assembly.status import build_status, one_line, unhealthy_reasons
+from murmura.node.errors import IdentityTakenError
+from murmura.node.host.identity import Identity
+from murmura.protocols.duplicate import Start
+from murmura.protocols.life import LifeState
+from murmura.protocols.pipeline.view import Member, Record
+from murmura.protocols.ports import StreamClosedError
+from murmura.protocols.replies import Hello
+from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
+from murmura.protocols.schema import decode, encode
+from murmura.swarm.calls import Caller, CallError
+from murmura.swarm.mode import Progress
+from murmura.swarm.pipeline.info import JOURNAL
+from murmura.swarm.pipeline.journal import Journal
 from tests.fakes.directory import MemoryDirectory
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import RUN_TOML, World, invite_of, make_startup, open_world
@@ -586,5 +586,5 @@ def test_a_run_that_stands_still_is_unhealthy_and_one_that_goes_on_again_is_not(
 
     with caplog.at_level("INFO"):
         play(tmp_path, scene)
-    said = [r.getMessage() for r in caplog.records if r.name == "node.assembly.heartbeat"]
+    said = [r.getMessage() for r in caplog.records if r.name == "murmura.node.assembly.heartbeat"]
     assert [text.split(":")[0] for text in said] == ["unhealthy", "healthy again"]

@@ -10,13 +10,13 @@ import pytest
 import trio
 import trio.testing
 
-from node.assembly.heartbeat import MEASURE_EVERY_S, beat
-from node.assembly.liveness import TASK_S_MAX, WAITS_S, alive_problem, ready_problem
-from node.assembly.node import Node
-from node.assembly.status import build_status
-from node.host.systemd import Supervisor
-from swarm.hosting.compute import ComputeThread
-from swarm.mode import Progress
+from murmura.node.assembly.heartbeat import MEASURE_EVERY_S, beat
+from murmura.node.assembly.liveness import TASK_S_MAX, WAITS_S, alive_problem, ready_problem
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.status import build_status
+from murmura.node.host.systemd import Supervisor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import Progress
 from tests.node.nodes import open_world
 
 pytestmark = pytest.mark.trio

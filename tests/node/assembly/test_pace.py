@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from node.assembly.pace import WINDOW_S, Pace
-from swarm.mode import Progress
+from murmura.node.assembly.pace import WINDOW_S, Pace
+from murmura.swarm.mode import Progress
 
 
 def test_the_time_left_is_by_the_speed_of_the_last_minutes() -> None:

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.assembly.node import Node
-from node.assembly.punching import Punching
-from protocols.ids import PeerID
-from protocols.punching import PUNCH_SERVICE, PunchRequest
-from protocols.schema import encode
-from swarm.calls import CallError
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.punching import Punching
+from murmura.protocols.ids import PeerID
+from murmura.protocols.punching import PUNCH_SERVICE, PunchRequest
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CallError
 from tests.node.nodes import World, invite_of, open_world
 from tests.patience import PATIENCE_S
 

@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.assembly.node import Node
-from node.assembly.reaching import LIBP2P_GREETING, Reaching, tcp_ports
-from protocols.ids import PeerID
-from protocols.reach import REACH_SERVICE, Reach, ReachRequest, Way
-from protocols.replies import Hello
-from protocols.schema import encode
-from swarm.calls import Caller, CallError
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.reaching import LIBP2P_GREETING, Reaching, tcp_ports
+from murmura.protocols.ids import PeerID
+from murmura.protocols.reach import REACH_SERVICE, Reach, ReachRequest, Way
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Caller, CallError
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import invite_of, open_world
 

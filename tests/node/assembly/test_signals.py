@@ -10,9 +10,9 @@ import pytest
 import trio
 import trio.testing
 
-from node.assembly.daemon import watch_signals
-from node.life.state import NodeLife
-from protocols.life import LifeState
+from murmura.node.assembly.daemon import watch_signals
+from murmura.node.life.state import NodeLife
+from murmura.protocols.life import LifeState
 
 DRAIN_S = 20.0
 

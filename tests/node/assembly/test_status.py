@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from node.assembly.status import SCHEMA_VERSION, build_status
+from murmura.node.assembly.status import SCHEMA_VERSION, build_status
 from tests.node.cli.samples import STATUS
 from tests.node.nodes import invite_of, open_world
 

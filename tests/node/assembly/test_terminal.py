@@ -6,9 +6,9 @@ import dataclasses
 
 import pytest
 
-from node.assembly.terminal import end_lines, first_lines, progress_line
-from protocols.run import DocumentsSpec
-from swarm.mode import Progress
+from murmura.node.assembly.terminal import end_lines, first_lines, progress_line
+from murmura.protocols.run import DocumentsSpec
+from murmura.swarm.mode import Progress
 from tests.swarm.tiny import tiny_run
 
 

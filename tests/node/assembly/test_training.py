@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import trio
 
-from node.assembly.node import Node
-from node.assembly.training import TrainingService, build_services
-from node.errors import ConfigError, NodeError
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.training import TrainingService, build_services
+from murmura.node.errors import ConfigError, NodeError
 from tests.node.nodes import invite_of, open_world
 from tests.node.runs import write_right_run
 from tests.patience import PATIENCE_S
@@ -39,7 +39,7 @@ async def start(node: Node, nursery: trio.Nursery) -> TrainingService:
 def test_a_run_that_is_over_says_so_once_in_the_log(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level(logging.INFO, "swarm.pipeline.mode")
+    caplog.set_level(logging.INFO, "murmura.swarm.pipeline.mode")
 
     async def main() -> None:
         async with open_world(tmp_path) as world, trio.open_nursery() as nursery:

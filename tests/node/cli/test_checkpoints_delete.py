@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from node.cli.commands.checkpoints import command
-from node.errors import NodeError
-from node.run.disk import KEPT
-from protocols.run import RunSpec
+from murmura.node.cli.commands.checkpoints import command
+from murmura.node.errors import NodeError
+from murmura.node.run.disk import KEPT
+from murmura.protocols.run import RunSpec
 from tests.swarm.tiny import tiny_run
 
 

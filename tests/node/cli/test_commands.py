@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 import trio
 
-from node import exit_codes
-from node.cli.commands import status
-from node.cli.entry import COMMANDS, run
-from node.control.server import ControlServer, Params, listen
-from node.errors import ControlError
+from murmura.node import exit_codes
+from murmura.node.cli.commands import status
+from murmura.node.cli.entry import COMMANDS, run
+from murmura.node.control.server import ControlServer, Params, listen
+from murmura.node.errors import ControlError
 from tests.node.cli.samples import PEER, STATUS
 from tests.node.runs import sha256_of_text, write_run
 

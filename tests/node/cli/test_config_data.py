@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from node.cli.commands.config import command
-from protocols.run import DocumentsSpec, TextSpec
-from protocols.schema import decode
-from swarm.data.text import read_run_text, read_text
+from murmura.node.cli.commands.config import command
+from murmura.protocols.run import DocumentsSpec, TextSpec
+from murmura.protocols.schema import decode
+from murmura.swarm.data.text import read_run_text, read_text
 
 
 @pytest.mark.parametrize(

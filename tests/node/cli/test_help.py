@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from node import exit_codes
-from node.cli.entry import run
+from murmura.node import exit_codes
+from murmura.node.cli.entry import run
 
 ROOT = Path(__file__).parents[3]
 TOPICS = ROOT / "node/cli/topics"

@@ -6,8 +6,8 @@ import copy
 
 import pytest
 
-from node.cli.render import status_lines
-from protocols.shown import duration
+from murmura.node.cli.render import status_lines
+from murmura.protocols.shown import duration
 from tests.node.cli.samples import PEER, STATUS
 
 

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from node.cli.commands.config import command
-from node.cli.entry import show_error
-from node.cli.render import status_lines
-from node.errors import NodeError
-from node.host import logs
-from protocols.shown import shown, shown_all, shown_lines
+from murmura.node.cli.commands.config import command
+from murmura.node.cli.entry import show_error
+from murmura.node.cli.render import status_lines
+from murmura.node.errors import NodeError
+from murmura.node.host import logs
+from murmura.protocols.shown import shown, shown_all, shown_lines
 from tests.node.cli.samples import STATUS
 
 EVIL = "a\x07b\x1b[31mc\u202egpj.exe\r\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.cli.commands.top import Speed, table_lines
+from murmura.node.cli.commands.top import Speed, table_lines
 
 ALICE = "/ip4/192.0.2.1/tcp/4001/p2p/12D3KooWAliceAlice"
 BOB = "/ip4/192.0.2.2/tcp/4001/p2p/12D3KooWBobBobBob"

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.control.messages import (
+from murmura.node.control.messages import (
     LENGTH,
     REQUEST_BYTES_MAX,
     ControlFailure,
@@ -20,7 +20,7 @@ from node.control.messages import (
     request_untrusted,
     response_untrusted,
 )
-from protocols.errors import RemoteProtocolError
+from murmura.protocols.errors import RemoteProtocolError
 
 
 def body(packed: bytes) -> bytes:

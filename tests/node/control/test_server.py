@@ -16,11 +16,11 @@ import outcome
 import pytest
 import trio
 
-from node.control import server
-from node.control.client import ControlClient
-from node.control.messages import LENGTH, REQUEST_BYTES_MAX, Request, pack_request
-from node.control.server import ControlServer, Params, listen
-from node.errors import BusyError, ControlError, NodeError, NotRunningError
+from murmura.node.control import server
+from murmura.node.control.client import ControlClient
+from murmura.node.control.messages import LENGTH, REQUEST_BYTES_MAX, Request, pack_request
+from murmura.node.control.server import ControlServer, Params, listen
+from murmura.node.errors import BusyError, ControlError, NodeError, NotRunningError
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio

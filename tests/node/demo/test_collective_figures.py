@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from node.demo.scenarios.collective.cluster import CollectiveSnapshot, view
-from node.demo.scenarios.collective.figures import Figures, broken_bounds
-from node.demo.scenarios.collective.plan import make_plan
+from murmura.node.demo.scenarios.collective.cluster import CollectiveSnapshot, view
+from murmura.node.demo.scenarios.collective.figures import Figures, broken_bounds
+from murmura.node.demo.scenarios.collective.plan import make_plan
 
 GOOD = Figures(
     peers=4,

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from node import exit_codes
-from node.demo import main
-from node.demo.result import Options, Result, Slow
-from node.errors import NodeError
+from murmura.node import exit_codes
+from murmura.node.demo import main
+from murmura.node.demo.result import Options, Result, Slow
+from murmura.node.errors import NodeError
 
 
 @pytest.mark.parametrize(

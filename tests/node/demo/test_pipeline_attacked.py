@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import torch
 
-from node.demo.scenarios.pipeline.attacked import Figures, broken_bounds
-from node.demo.scenarios.pipeline.attacker import compute_wrongly
-from swarm.pipeline.hosted_stage import HostedStage
+from murmura.node.demo.scenarios.pipeline.attacked import Figures, broken_bounds
+from murmura.node.demo.scenarios.pipeline.attacker import compute_wrongly
+from murmura.swarm.pipeline.hosted_stage import HostedStage
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 GOOD = Figures(

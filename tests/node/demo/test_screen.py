@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from node.demo import screen
-from node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot, view
-from node.demo.screen import LiveScreen, PlainScreen, headline, open_screen
+from murmura.node.demo import screen
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot, view
+from murmura.node.demo.screen import LiveScreen, PlainScreen, headline, open_screen
 
 VIEW = view(120)
 SCENE = PipelineCluster(

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from node.demo import watching
-from node.demo.scenarios.pipeline import faults, scenario
-from node.demo.scenarios.pipeline.cluster import PipelineCluster, view
-from node.demo.watching import Watch
-from node.errors import NodeError, NotRunningError
+from murmura.node.demo import watching
+from murmura.node.demo.scenarios.pipeline import faults, scenario
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, view
+from murmura.node.demo.watching import Watch
+from murmura.node.errors import NodeError, NotRunningError
 
 
 def status(*, state: str = "serving", **pipeline: Any) -> dict[str, Any]:

@@ -18,8 +18,8 @@ from typing import Any
 
 import msgpack
 
-from node.dht.messages import Meet
-from node.dht.process.directory_node import DirectoryNode
+from murmura.node.dht.messages import Meet
+from murmura.node.dht.process.directory_node import DirectoryNode
 
 # isort: split
 from hivemind.dht.routing import DHTID
@@ -28,9 +28,9 @@ from hivemind.p2p import PeerID as HivemindPeerID
 from hivemind.utils import get_dht_time
 from hivemind.utils.timed_storage import ValueWithExpiration
 
-from protocols.ids import PeerID
-from protocols.records import Statement, key_digest
-from protocols.schema import encode
+from murmura.protocols.ids import PeerID
+from murmura.protocols.records import Statement, key_digest
+from murmura.protocols.schema import encode
 from tests.fakes.signer import SeededSigner
 
 YEAR_S = 365 * 86400.0

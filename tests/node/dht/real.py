@@ -9,14 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import trio
-from trio_typing import TaskStatus
 
-from node.dht.client import DhtDirectory, DirectoryTimes
-from node.host.clock import unix_s
-from node.host.identity import Identity, verify_signature
-from node.p2pd.host import P2pdHost
-from node.p2pd.process import P2pdOptions
-from protocols.ids import PeerID
+from murmura.node.dht.client import DhtDirectory, DirectoryTimes
+from murmura.node.host.clock import unix_s
+from murmura.node.host.identity import Identity, verify_signature
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.protocols.ids import PeerID
 from tests.contracts.directory import Member
 from tests.patience import PATIENCE_S
 
@@ -92,7 +91,7 @@ async def real_nodes(folder: Path, count: int) -> AsyncIterator[list[RealNode]]:
     """Start nodes at the same instant and join each to the first."""
     nodes: dict[int, RealNode] = {}
 
-    async def keep(index: int, task_status: TaskStatus[None]) -> None:
+    async def keep(index: int, task_status: trio.TaskStatus[None]) -> None:
         async with real_node(folder / str(index)) as node:
             nodes[index] = node
             task_status.started()

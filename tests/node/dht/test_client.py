@@ -14,10 +14,10 @@ import pytest
 import trio
 import trio.testing
 
-import node.dht.client
-from node.dht.client import STORED_AT_ONCE, DhtDirectory
-from node.dht.link import DhtProcessError
-from node.dht.messages import (
+from murmura.node.dht import client as client_module
+from murmura.node.dht.client import STORED_AT_ONCE, DhtDirectory
+from murmura.node.dht.link import DhtProcessError
+from murmura.node.dht.messages import (
     AskStatistics,
     Found,
     FoundRecord,
@@ -31,9 +31,9 @@ from node.dht.messages import (
     Store,
     Stored,
 )
-from node.host.identity import verify_signature
-from protocols.ids import PeerID
-from protocols.records import Statement, key_digest, open_record_untrusted
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.ids import PeerID
+from murmura.protocols.records import Statement, key_digest, open_record_untrusted
 from tests.fakes.signer import SeededSigner
 
 pytestmark = pytest.mark.trio
@@ -126,7 +126,7 @@ Test = Callable[[Played, DhtDirectory], Awaitable[None]]
 
 def play(monkeypatch: pytest.MonkeyPatch, test: Test, connected: Sequence[PeerID] = ()) -> None:
     played = Played()
-    monkeypatch.setattr(node.dht.client, "dht_process", played.process)
+    monkeypatch.setattr(client_module, "dht_process", played.process)
 
     async def peers() -> Sequence[PeerID]:
         return connected or (OTHER.peer_id,)

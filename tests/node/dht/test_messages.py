@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.dht.messages import (
+from murmura.node.dht.messages import (
     LENGTH,
     MESSAGE_BYTES_MAX,
     Failed,
@@ -20,8 +20,8 @@ from node.dht.messages import (
     pack_question,
     question_untrusted,
 )
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
 
 
 def test_a_question_arrives_as_it_was_asked() -> None:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.dht.process.allowance import PEERS_MAX, Allowance
-from node.dht.process.record_store import RecordStore, StoreLimits
-from node.dht.record_cache import KEYS_MAX, RecordCache
-from protocols.ids import PeerID
-from protocols.records import Refusal, Statement, key_digest
+from murmura.node.dht.process.allowance import PEERS_MAX, Allowance
+from murmura.node.dht.process.record_store import RecordStore, StoreLimits
+from murmura.node.dht.record_cache import KEYS_MAX, RecordCache
+from murmura.protocols.ids import PeerID
+from murmura.protocols.records import Refusal, Statement, key_digest
 
 NOW_S = 1_700_000_000.0
 KEY, OTHER_KEY = key_digest("one"), key_digest("other")

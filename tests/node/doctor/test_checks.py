@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from node.doctor.checks import examine
-from node.doctor.finding import Finding
-from node.doctor.reachability import second_time
-from node.errors import UnavailableError
-from node.host.config import load
+from murmura.node.doctor.checks import examine
+from murmura.node.doctor.finding import Finding
+from murmura.node.doctor.reachability import second_time
+from murmura.node.errors import UnavailableError
+from murmura.node.host.config import load
 from tests.node.cli.samples import STATUS
 from tests.node.runs import sha256_of_text, write_right_run, write_run
 
@@ -78,7 +78,7 @@ def test_room_for_checkpoints_is_compared_with_the_disk(
 ) -> None:
     assert findings(tmp_path)["disk room"].ok
     monkeypatch.setattr(
-        "node.doctor.checks.shutil.disk_usage", lambda path: SimpleNamespace(free=100 << 20)
+        "murmura.node.doctor.checks.shutil.disk_usage", lambda path: SimpleNamespace(free=100 << 20)
     )
     full = findings(tmp_path)["disk room"]
     assert not full.ok
@@ -99,7 +99,8 @@ def test_a_node_that_runs_here_is_asked_and_its_own_port_is_no_problem(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "node.doctor.checks.running_node", lambda paths: status_of_running(clock_skew_seconds=-70.0)
+        "murmura.node.doctor.checks.running_node",
+        lambda paths: status_of_running(clock_skew_seconds=-70.0),
     )
     found = list(
         examine(load({"state_dir": str(tmp_path / "n"), "listen": LISTEN}, environ={"HOME": "/x"}))
@@ -119,7 +120,7 @@ def test_peers_are_asked_until_one_answers_a_second_time(monkeypatch: pytest.Mon
             raise UnavailableError("nobody answers")
         return {"software": "0.0.9", "clock_skew_seconds": 0.2}
 
-    monkeypatch.setattr("node.doctor.reachability.status_of", status_of)
+    monkeypatch.setattr("murmura.node.doctor.reachability.status_of", status_of)
     found = list(second_time(["/a", "/b", "/c"], invite=None, compare_clock=True))
     assert asked == ["/a", "/b"]
     assert [(item.name, item.ok) for item in found] == [

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from node.doctor.gpu import find_gpus
+from murmura.node.doctor.gpu import find_gpus
 
 CUDA = "__version__ = '2.13.0'\ncuda: Optional[str] = '13.0'\nhip: Optional[str] = None\n"
 ROCM = "__version__ = '2.13.0'\ncuda: Optional[str] = None\nhip: Optional[str] = '6.4'\n"

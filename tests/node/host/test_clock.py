@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from node.host.clock import PEERS_MAX, ClockSkew, WallClock
-from protocols.records import SKEW_S_MAX
+from murmura.node.host.clock import PEERS_MAX, ClockSkew, WallClock
+from murmura.protocols.records import SKEW_S_MAX
 from tests.fakes.signer import SeededSigner
 
 PEERS = [SeededSigner(seed).peer_id for seed in range(PEERS_MAX + 3)]

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from node.errors import ConfigError
-from node.exit_codes import CONFIG
-from node.host.config import KEYS, env_name, kind_of, load
+from murmura.node.errors import ConfigError
+from murmura.node.exit_codes import CONFIG
+from murmura.node.host.config import KEYS, env_name, kind_of, load
 
 HOME = {"HOME": "/home/somebody"}
 PEER = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from node.errors import BusyError, PermissionRefusedError
-from node.host.files import exclusive, kept_from_cleaners, write_atomically
+from murmura.node.errors import BusyError, PermissionRefusedError
+from murmura.node.host.files import exclusive, kept_from_cleaners, write_atomically
 
 
 def test_a_file_is_replaced_whole_and_private(tmp_path: Path) -> None:

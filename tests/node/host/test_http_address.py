@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from node.errors import ConfigError
-from node.host.config import load
-from node.host.http_address import HttpAddress, parse_address
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import load
+from murmura.node.host.http_address import HttpAddress, parse_address
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from node.errors import ConfigError, PermissionRefusedError
-from node.host.identity import Identity, verify_signature
-from protocols.ids import PeerID
+from murmura.node.errors import ConfigError, PermissionRefusedError
+from murmura.node.host.identity import Identity, verify_signature
+from murmura.protocols.ids import PeerID
 
 
 def test_an_identity_is_made_once_and_then_kept(tmp_path: Path) -> None:
@@ -89,7 +89,7 @@ def test_a_signature_holds_for_its_signer_and_message_only(tmp_path: Path) -> No
 
 
 def test_identity_needs_none_of_the_heavy_libraries() -> None:
-    code = "import sys, node.host.identity; print([m for m in ('torch', 'hivemind', 'libp2p', 'trio', 'google.protobuf') if m in sys.modules])"
+    code = "import sys, murmura.node.host.identity; print([m for m in ('torch', 'hivemind', 'libp2p', 'trio', 'google.protobuf') if m in sys.modules])"
     assert (
         subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, check=True

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from node.host.limits import (
+from murmura.node.host.limits import (
     MemoryLimit,
     cap_library_threads,
     cores_busy,

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from node.host.logs import RepeatFilter, about, flush_all, set_up, utc_text
+from murmura.node.host.logs import RepeatFilter, about, flush_all, set_up, utc_text
 
-log = logging.getLogger("node.test")
+log = logging.getLogger("murmura.node.test")
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def test_a_line_carries_the_facts_it_was_logged_inside() -> None:
     assert first.endswith(
         "INFO    node.test: microbatch done: peer=9mWnXhQa step=12 microbatch=340"
     )
-    assert second.endswith("node.test: outside")
+    assert second.endswith(" node.test: outside")
 
 
 def test_json_lines_have_facts_as_keys_and_an_exception_in_one_line() -> None:

@@ -14,12 +14,12 @@ import pytest
 import trio
 import trio.testing
 
-from node.assembly.heartbeat import beat, watch_health
-from node.assembly.node import Node
-from node.host.logs import RepeatFilter
-from node.host.systemd import Supervisor
-from protocols.life import LifeState
-from swarm.mode import Progress
+from murmura.node.assembly.heartbeat import beat, watch_health
+from murmura.node.assembly.node import Node
+from murmura.node.host.logs import RepeatFilter
+from murmura.node.host.systemd import Supervisor
+from murmura.protocols.life import LifeState
+from murmura.swarm.mode import Progress
 from tests.node.nodes import World, invite_of, open_world
 
 pytestmark = pytest.mark.trio

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from node.errors import ConfigError, PermissionRefusedError
-from node.host.paths import SOCKET_PATH_BYTES_MAX, Paths, make_private_dir
+from murmura.node.errors import ConfigError, PermissionRefusedError
+from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX, Paths, make_private_dir
 
 
 def mode_of(path: Path) -> int:

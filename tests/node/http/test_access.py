@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.http.access import Access, Asked
+from murmura.node.http.access import Access, Asked
 
 TOKEN = "correct-horse-battery"
 LOOPBACK = Access()

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from node.http.metrics import Metrics, metric_names
-from node.modes import MODES
+from murmura.node.http.metrics import Metrics, metric_names
+from murmura.node.modes import MODES
 from tests.node.cli.samples import STATUS
 from tests.patience import PATIENCE_S
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import trio
 
-from node.assembly.training import build_services
-from node.http.metrics import metric_names
-from node.modes import MODES
-from node.services import ServiceGroup
-from swarm.units import Unit
+from murmura.node.assembly.training import build_services
+from murmura.node.http.metrics import metric_names
+from murmura.node.modes import MODES
+from murmura.node.services import ServiceGroup
+from murmura.swarm.units import Unit
 from tests.node.nodes import World, invite_of, open_world
 from tests.node.runs import sha256_of_text, write_right_run
 from tests.patience import PATIENCE_S

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import trio
 
-from node.http.access import Access
-from node.http.app import Shown, build_app
+from murmura.node.http.access import Access
+from murmura.node.http.app import Shown, build_app
 from tests.node.cli.samples import PEER, STATUS
 from tests.patience import PATIENCE_S
 

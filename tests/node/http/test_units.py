@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import pytest
 
-from node.http.metrics import metric_units
-from node.modes import MODES
-from swarm.units import Unit
+from murmura.node.http.metrics import metric_units
+from murmura.node.modes import MODES
+from murmura.swarm.units import Unit
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PAGE: Final = (ROOT / "node" / "http" / "page" / "page.js").read_text("utf-8")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.life.introductions import ANSWERED_S, Introductions
+from murmura.node.life.introductions import ANSWERED_S, Introductions
 from tests.fakes.signer import SeededSigner
 
 ONE, OTHER = (SeededSigner(number).peer_id for number in range(2))

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.host.config import load
-from node.life import notices
-from node.life.notices import Notices, cloud_of
-from node.life.state import NodeLife
-from protocols.life import LifeState
-from protocols.notices import Cloud, NoticeError, NoticePoll
+from murmura.node.host.config import load
+from murmura.node.life import notices
+from murmura.node.life.notices import Notices, cloud_of
+from murmura.node.life.state import NodeLife
+from murmura.protocols.life import LifeState
+from murmura.protocols.notices import Cloud, NoticeError, NoticePoll
 from tests.fakes.metadata import MetadataServer, served
 from tests.patience import PATIENCE_S
 

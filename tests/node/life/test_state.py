@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from node.life.state import NodeLife
-from protocols.life import LifeState
+from murmura.node.life.state import NodeLife
+from murmura.protocols.life import LifeState
 
 
 @pytest.mark.trio

@@ -6,16 +6,16 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from node.host.clock import unix_s
-from node.host.identity import Identity
-from node.p2pd.host import P2pdHost
-from node.p2pd.process import P2pdOptions
-from protocols.handshake import check_hello, protocol_of
-from protocols.ids import PeerID, RunID
-from protocols.replies import ErrorReply, Hello
-from protocols.run.public import PublicStatus
-from protocols.schema import encode
-from swarm.calls import Answer, Incoming
+from murmura.node.host.clock import unix_s
+from murmura.node.host.identity import Identity
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.process import P2pdOptions
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.run.public import PublicStatus
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Incoming
 
 RUN = RunID(b"r" * 32)
 RUN_KEY = b"k" * 32

@@ -14,15 +14,15 @@ from typing import TypeVar
 import pytest
 import trio
 
-from node.errors import ConfigError, UnavailableError
-from node.light import ask, by_libp2p
-from node.light.ask import Asker, status_of
-from node.light.by_p2pd import Questions
-from node.light.question import read_target
-from node.light.short_p2pd import ShortP2pd
-from node.p2pd.binary import find_p2pd
-from protocols.invite import Invite
-from swarm.calls import Service
+from murmura.node.errors import ConfigError, UnavailableError
+from murmura.node.light import ask, by_libp2p
+from murmura.node.light.ask import Asker, status_of
+from murmura.node.light.by_p2pd import Questions
+from murmura.node.light.question import read_target
+from murmura.node.light.short_p2pd import ShortP2pd
+from murmura.node.p2pd.binary import find_p2pd
+from murmura.protocols.invite import Invite
+from murmura.swarm.calls import Service
 from tests.fakes.signer import SeededSigner
 from tests.node.light.askable import (
     RUN,

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 import trio
 
-from node import exit_codes
-from node.light.by_libp2p import Rounds
-from protocols.invite import Invite
-from swarm.calls import Service
+from murmura.node import exit_codes
+from murmura.node.light.by_libp2p import Rounds
+from murmura.protocols.invite import Invite
+from murmura.swarm.calls import Service
 from tests.fakes.signer import SeededSigner
 from tests.node.light.askable import (
     RUN,
@@ -44,7 +44,7 @@ SOMEBODY = SeededSigner(9).peer_id
 
 
 async def ask(address: str, *options: str, says: str = "") -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-P", "-m", "node.light.client", address, *options]
+    command = [sys.executable, "-P", "-m", "murmura.node.light.client", address, *options]
     run = partial(
         subprocess.run,
         command,

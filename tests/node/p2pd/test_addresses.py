@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.errors import BusyError, ConfigError
-from node.p2pd.addresses import (
+from murmura.node.errors import BusyError, ConfigError
+from murmura.node.p2pd.addresses import (
     address_to_bytes,
     addresses_from_bytes,
     at_announced_ports,

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 import trio
 
-from node.p2pd.client import P2pdRefusedError
-from node.p2pd.dialling import first_of
+from murmura.node.p2pd.client import P2pdRefusedError
+from murmura.node.p2pd.dialling import first_of
 from tests.swarm.calling import run
 
 pytestmark = pytest.mark.trio

@@ -17,16 +17,25 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.errors import BusyError, ConfigError
-from node.host.identity import Identity
-from node.p2pd.client import ControlClient
-from node.p2pd.host import P2pdHost
-from protocols.frames import TensorSpec
-from protocols.handshake import check_hello, protocol_of
-from protocols.ids import RunID
-from protocols.ports import PeerUnreachableError, StreamClosedError
-from protocols.replies import Hello
-from swarm.calls import Answer, Caller, CallError, Guard, GuardLimits, Incoming, Service, WireTensor
+from murmura.node.errors import BusyError, ConfigError
+from murmura.node.host.identity import Identity
+from murmura.node.p2pd.client import ControlClient
+from murmura.node.p2pd.host import P2pdHost
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.handshake import check_hello, protocol_of
+from murmura.protocols.ids import RunID
+from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
+from murmura.protocols.replies import Hello
+from murmura.swarm.calls import (
+    Answer,
+    Caller,
+    CallError,
+    Guard,
+    GuardLimits,
+    Incoming,
+    Service,
+    WireTensor,
+)
 from tests.fakes.signer import SeededSigner
 from tests.node.http.client import get
 from tests.node.p2pd.hosts import open_host, options_in, two_hosts
@@ -133,7 +142,7 @@ def test_sockets_that_were_tidied_away_are_made_anew(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As cleaners of /tmp do, and the end of a login with its runtime folder."""
-    monkeypatch.setattr("node.p2pd.host.REFRESH_S", 0.2)
+    monkeypatch.setattr("murmura.node.p2pd.host.REFRESH_S", 0.2)
 
     async def main() -> None:
         async with two_hosts(folder) as (a, b):
@@ -170,8 +179,8 @@ def test_p2pd_outlives_the_other_programs_that_share_it(folder: Path) -> None:
 
 
 def test_a_p2pd_that_hangs_is_replaced(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.p2pd.host.REFRESH_S", 0.1)
-    monkeypatch.setattr("node.p2pd.host.MISSES_MAX", 2)
+    monkeypatch.setattr("murmura.node.p2pd.host.REFRESH_S", 0.1)
+    monkeypatch.setattr("murmura.node.p2pd.host.MISSES_MAX", 2)
 
     async def main() -> None:
         async with open_host(folder / "a") as a:

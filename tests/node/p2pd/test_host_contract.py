@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from protocols.ports import Host
+from murmura.protocols.ports import Host
 from tests.contracts.host import HostContract
 from tests.node.p2pd import hosts
 

@@ -13,14 +13,14 @@ import pytest
 import trio
 import trio.testing
 
-from node.host.identity import Identity
-from node.p2pd.hop import HOP, STOP, Status, hop_answer, read_message, stop_connect
-from node.p2pd.host import P2pdHost
-from node.p2pd.relay import Relay
-from protocols.ids import PeerID
-from protocols.ports import PeerUnreachableError, Stream, StreamClosedError
-from protocols.relaying import RelayLimits
-from swarm.calls import Guard, Rates
+from murmura.node.host.identity import Identity
+from murmura.node.p2pd.hop import HOP, STOP, Status, hop_answer, read_message, stop_connect
+from murmura.node.p2pd.host import P2pdHost
+from murmura.node.p2pd.relay import Relay
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError, Stream, StreamClosedError
+from murmura.protocols.relaying import RelayLimits
+from murmura.swarm.calls import Guard, Rates
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.node.p2pd.hosts import options_in

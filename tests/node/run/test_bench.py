@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from node.modes import MODES, info_of
-from node.run.file import read_run_file
-from protocols.run import RunSpec
-from swarm.measuring import Measured, rate
+from murmura.node.modes import MODES, info_of
+from murmura.node.run.file import read_run_file
+from murmura.protocols.run import RunSpec
+from murmura.swarm.measuring import Measured, rate
 from tests.node.processes import murmura
 from tests.node.runs import write_right_run
 

@@ -14,14 +14,14 @@ import pytest
 import torch
 import trio
 
-from node import exit_codes
-from node.errors import LostError
-from node.host.config import load
-from node.run.checkpoints import Checkpoints
-from protocols.ids import RunID
-from swarm.hosting.compute import ComputeThread
-from swarm.state import checkpoint_tensors
-from swarm.state.part import Part
+from murmura.node import exit_codes
+from murmura.node.errors import LostError
+from murmura.node.host.config import load
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.protocols.ids import RunID
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state import checkpoint_tensors
+from murmura.swarm.state.part import Part
 from tests.patience import PATIENCE_S
 
 RUN = RunID(bytes(32))
@@ -250,7 +250,7 @@ def test_one_part_that_cannot_be_tidied_away_keeps_no_other_from_being_written(
     def fail(*_: Any, **__: Any) -> Any:
         raise ZeroDivisionError
 
-    monkeypatch.setattr("node.run.checkpoints.expired", fail)
+    monkeypatch.setattr("murmura.node.run.checkpoints.expired", fail)
     checkpoints = leave_with(tmp_path, [part(1), dataclasses.replace(part(2), name="stage/2")])
     assert checkpoints.status()["count"] == 2
     checkpoints.require_written()

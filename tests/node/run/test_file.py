@@ -8,9 +8,9 @@ from typing import Final
 
 import pytest
 
-from node.errors import ConfigError
-from node.host.config import load
-from node.run.file import (
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import load
+from murmura.node.run.file import (
     FILE_BYTES_MAX,
     check_data,
     check_wishes,
@@ -20,11 +20,11 @@ from node.run.file import (
     options_of,
     read_run_file,
 )
-from node.run.membership import resolve
-from protocols.invite import Invite
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import AdamWSpec, SgdSpec, run_from_canonical_bytes_untrusted
-from swarm.mode_info import NodeOptions
+from murmura.node.run.membership import resolve
+from murmura.protocols.invite import Invite
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import AdamWSpec, SgdSpec, run_from_canonical_bytes_untrusted
+from murmura.swarm.mode_info import NodeOptions
 from tests.fakes.signer import SeededSigner
 
 GOOD = f"""

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from node.errors import ConfigError
-from node.host.config import NodeConfig
-from node.run.file import options_of, refused_pattern, run_from_plain
-from node.run.forecast import check_fits, forecast_lines, forecasts
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.pipeline.hosted_stage import HostedStage
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import NodeConfig
+from murmura.node.run.file import options_of, refused_pattern, run_from_plain
+from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.pipeline.hosted_stage import HostedStage
 
 
 def run_of(pattern: str = "{stdlib}/**/*.py", *, stages: int = 2, **model: Any) -> RunSpec:

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from node.errors import ConfigError
-from node.host.config import Effective, load
-from node.host.identity import Identity
-from node.run.file import options_of, read_run_file
-from node.run.last_run import keep_last_run, with_last_run
-from node.run.membership import Membership, resolve
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import Effective, load
+from murmura.node.host.identity import Identity
+from murmura.node.run.file import options_of, read_run_file
+from murmura.node.run.last_run import keep_last_run, with_last_run
+from murmura.node.run.membership import Membership, resolve
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import RUN_TOML
 

@@ -11,14 +11,14 @@ import torch
 from click.testing import CliRunner
 
 import murmura
-from moe.model import build_local
-from node.cli.commands.generate import command
-from node.errors import ConfigError
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, MlpSpec
-from protocols.schema import encode
-from swarm.models.registry import build_stage
-from swarm.state.export import write_tensors
+from murmura.moe.model import build_local
+from murmura.node.cli.commands.generate import command
+from murmura.node.errors import ConfigError
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, MlpSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.models.registry import build_stage
+from murmura.swarm.state.export import write_tensors
 
 MODEL = ByteTransformerSpec(layers=2, width=16, heads=2, context=16)
 MOE = MoeSpec(grid=(2, 2), k=1, hidden=16)

@@ -8,8 +8,17 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from node.run.new import BATCH, FLOPS_PER_CORE, HOURS, SIZES, name_of, new_run, size_for, steps_for
-from protocols.run import ByteTransformerSpec, run_from_plain
+from murmura.node.run.new import (
+    BATCH,
+    FLOPS_PER_CORE,
+    HOURS,
+    SIZES,
+    name_of,
+    new_run,
+    size_for,
+    steps_for,
+)
+from murmura.protocols.run import ByteTransformerSpec, run_from_plain
 
 DATA = {"pattern": "/home/somebody/letters", "sha256": "0" * 64}
 
@@ -43,7 +52,7 @@ def test_more_text_and_more_cores_make_a_larger_model(
 
 @pytest.mark.parametrize("size", SIZES)
 def test_the_numbers_of_a_model_are_counted_as_they_are(size: object) -> None:
-    from swarm.models.registry import build_stage
+    from murmura.swarm.models.registry import build_stage
 
     spec = ByteTransformerSpec(layers=size.layers, width=size.width, heads=size.heads)  # type: ignore[attr-defined]
     counted = sum(parameter.numel() for parameter in build_stage(spec, 1, 0, 0).parameters())

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from node.cli.commands.new import run_file_for
-from node.errors import ConfigError
-from node.run.new_tuned import STEPS_MIN, new_tuned_run
-from protocols.run import HuggingFaceSpec, run_from_plain
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.errors import ConfigError
+from murmura.node.run.new_tuned import STEPS_MIN, new_tuned_run
+from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from tests.swarm.huggingface.folders import make_folder, write_letters
 
 DATA = {"kind": "documents", "pattern": "/letters", "sha256": "0" * 64}

@@ -7,9 +7,9 @@ from typing import Any
 import click
 import pytest
 
-from node.cli.commands.plan import Bandwidth
-from node.run.plan import in_other_modes, plan, recommended
-from protocols.run import RunSpec, run_from_plain
+from murmura.node.cli.commands.plan import Bandwidth
+from murmura.node.run.plan import in_other_modes, plan, recommended
+from murmura.protocols.run import RunSpec, run_from_plain
 
 UPLOAD = 2.5e6
 TEXT: dict[str, Any] = {"kind": "text", "pattern": "letters", "sha256": "0" * 64}

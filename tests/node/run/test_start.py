@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from node.errors import ConfigError
-from node.run.start import start_lines
-from protocols.run import ByteTransformerSpec
+from murmura.node.errors import ConfigError
+from murmura.node.run.start import start_lines
+from murmura.protocols.run import ByteTransformerSpec
 from tests.swarm.pipeline.test_start import new_run, old_run, write_old
 
 

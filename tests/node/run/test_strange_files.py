@@ -11,13 +11,19 @@ from typing import Any
 
 import pytest
 
-from node import exit_codes
-from node.doctor.checks import examine
-from node.errors import BusyError, ConfigError, NodeError, PermissionRefusedError, file_error
-from node.host.config import load
-from node.host.files import read_toml, write_atomically
-from node.host.identity import Identity
-from node.run.file import read_run_file
+from murmura.node import exit_codes
+from murmura.node.doctor.checks import examine
+from murmura.node.errors import (
+    BusyError,
+    ConfigError,
+    NodeError,
+    PermissionRefusedError,
+    file_error,
+)
+from murmura.node.host.config import load
+from murmura.node.host.files import read_toml, write_atomically
+from murmura.node.host.identity import Identity
+from murmura.node.run.file import read_run_file
 from tests.node.nodes import RUN_TOML
 
 SETTINGS = 'log_level = "debug"\nnice = 3\n'

@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 
 import trio
 
-from node.assembly.node import Node
-from node.script.join import Swarm
-from protocols.run import RunSpec
+from murmura.node.assembly.node import Node
+from murmura.node.script.join import Swarm
+from murmura.protocols.run import RunSpec
 from tests.node.nodes import World, invite_of, open_world
 from tests.patience import PATIENCE_S
 

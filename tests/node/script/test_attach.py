@@ -12,12 +12,12 @@ import torch
 from torch import Tensor, nn
 
 import murmura
-from node.errors import ConfigError, NodeError
-from node.script.attach import Attachment, attach
-from node.script.join import Swarm
-from node.script.optimizer import Strategy, attached_run
-from protocols.run import RunSpec
-from swarm.learner.identity import attached_spec, trained_and_frozen
+from murmura.node.errors import ConfigError, NodeError
+from murmura.node.script.attach import Attachment, attach
+from murmura.node.script.join import Swarm
+from murmura.node.script.optimizer import Strategy, attached_run
+from murmura.protocols.run import RunSpec
+from murmura.swarm.learner.identity import attached_spec, trained_and_frozen
 from tests.node.script.scripts import play
 
 STEPS = 24

@@ -10,9 +10,9 @@ import torch
 from torch import nn
 
 import murmura
-from moe.script import experts_run, flat_optimizer, uid_of
-from protocols.run import run_from_canonical_bytes_untrusted
-from protocols.schema import SchemaError
+from murmura.moe.script import experts_run, flat_optimizer, uid_of
+from murmura.protocols.run import run_from_canonical_bytes_untrusted
+from murmura.protocols.schema import SchemaError
 
 pytestmark = pytest.mark.trio
 LISTEN = ("/ip4/127.0.0.1/tcp/0",)

@@ -10,11 +10,11 @@ import torch
 from torch import nn
 
 import murmura
-from node.errors import NodeError
-from node.script.attach import attach
-from node.script.join import Swarm
-from node.script.progress import ProgressLine
-from swarm.learner.script import Company
+from murmura.node.errors import NodeError
+from murmura.node.script.attach import attach
+from murmura.node.script.join import Swarm
+from murmura.node.script.progress import ProgressLine
+from murmura.swarm.learner.script import Company
 from tests.node.script.scripts import play
 from tests.node.script.test_attach import TOGETHER, make_model, run_of, train
 

@@ -14,12 +14,12 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 
 import murmura
-from node.errors import ConfigError
-from node.script.attach import attach
-from node.script.attachable import Trained, innermost, trained_by
-from node.script.join import Swarm
-from node.script.optimizer import attached_run
-from swarm.learner.identity import difference
+from murmura.node.errors import ConfigError
+from murmura.node.script.attach import attach
+from murmura.node.script.attachable import Trained, innermost, trained_by
+from murmura.node.script.join import Swarm
+from murmura.node.script.optimizer import attached_run
+from murmura.swarm.learner.identity import difference
 from tests.node.script.scripts import play
 
 STEPS = 12

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 import murmura
-from node.script.join import Swarm
+from murmura.node.script.join import Swarm
 from tests.node.script.scripts import play
 from tests.node.script.test_attach import TOGETHER, run_of
 

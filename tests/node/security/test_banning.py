@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.assembly.commands import command_table
-from node.errors import ControlError
-from node.security.banning import FILE, Banning
-from swarm.calls import CALL_FAILURES
+from murmura.node.assembly.commands import command_table
+from murmura.node.errors import ControlError
+from murmura.node.security.banning import FILE, Banning
+from murmura.swarm.calls import CALL_FAILURES
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import World, invite_of, open_world

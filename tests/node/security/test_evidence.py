@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.assembly.node import Node
-from node.assembly.status import unhealthy_reasons
-from node.assembly.training import evidence_of
-from node.security.evidence import EvidenceService
-from protocols.ids import PeerID
-from protocols.verification.evidence import Contradiction, encode_evidence
-from protocols.verification.words import digest, sign
+from murmura.node.assembly.node import Node
+from murmura.node.assembly.status import unhealthy_reasons
+from murmura.node.assembly.training import evidence_of
+from murmura.node.security.evidence import EvidenceService
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.evidence import Contradiction, encode_evidence
+from murmura.protocols.verification.words import digest, sign
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import World, invite_of
 from tests.node.security.test_banning import play

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 import trio
 
-from node.assembly.commands import command_table
-from node.assembly.node import Node
-from node.errors import ControlError
-from node.host.identity import Identity
-from node.security.guests import FILE, Guests
-from protocols.errors import RemoteProtocolError
-from protocols.guests import Introduction, new_list
-from protocols.ids import PeerID
-from swarm.calls import CALL_FAILURES
+from murmura.node.assembly.commands import command_table
+from murmura.node.assembly.node import Node
+from murmura.node.errors import ControlError
+from murmura.node.host.identity import Identity
+from murmura.node.security.guests import FILE, Guests
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.guests import Introduction, new_list
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import CALL_FAILURES
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import RUN_TOML, World, invite_of
 from tests.node.security.test_banning import play

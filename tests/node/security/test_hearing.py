@@ -10,9 +10,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from node.security.hearing import HeardDirectory, HeardHost
-from protocols.ids import PeerID
-from protocols.ports import DirectoryRecord, Host, PeerUnreachableError, StreamClosedError
+from murmura.node.security.hearing import HeardDirectory, HeardHost
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import DirectoryRecord, Host, PeerUnreachableError, StreamClosedError
 from tests.contracts.host import PROTOCOL, HostContract, exchange_one_byte
 from tests.fakes.directory import MemoryDht
 from tests.fakes.host import MemoryNetwork

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from protocols.averaging.averaging import Averaging
-from protocols.averaging.events import (
+from murmura.protocols.averaging.averaging import Averaging
+from murmura.protocols.averaging.events import (
     ExchangeFailed,
     FetchMean,
     MeanReady,
@@ -19,7 +19,7 @@ from protocols.averaging.events import (
     RoundWanted,
     StartExchange,
 )
-from protocols.averaging.messages import (
+from murmura.protocols.averaging.messages import (
     Begin,
     Form,
     Have,
@@ -30,11 +30,11 @@ from protocols.averaging.messages import (
     Promise,
     Result,
 )
-from protocols.averaging.settings import AveragingSpec
-from protocols.core import Blame, ContactsFound, PeerDown, Received, Send, Tick
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
-from protocols.schema import SchemaError
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.core import Blame, ContactsFound, PeerDown, Received, Send, Tick
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import SchemaError
 
 LAYOUT = b"l" * 32
 A, B, C = (PeerID(b"peer-%d" % index) for index in range(3))

@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from protocols.averaging.contacts import PEERS_PER_PLACE, Contacts, draw_groups
-from protocols.ids import PeerID
+from murmura.protocols.averaging.contacts import PEERS_PER_PLACE, Contacts, draw_groups
+from murmura.protocols.ids import PeerID
 
 
 def peers(count: int) -> list[PeerID]:

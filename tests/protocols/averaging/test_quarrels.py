@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 
-from protocols.averaging.events import (
+from murmura.protocols.averaging.events import (
     ExchangeFailed,
     FetchMean,
     MeanReady,
     RoundFinished,
     StartExchange,
 )
-from protocols.averaging.quarrels import APART_MAX, FAILURES, KNOWN_MAX, Quarrels
-from protocols.ids import PeerID
+from murmura.protocols.averaging.quarrels import APART_MAX, FAILURES, KNOWN_MAX, Quarrels
+from murmura.protocols.ids import PeerID
 from tests.protocols.averaging.test_averaging import A, B, C, Net
 
 D = PeerID(b"peer-3")

@@ -7,14 +7,14 @@ from collections import Counter
 
 import pytest
 
-from protocols.collective.collective import Collective
-from protocols.collective.events import BeginRound, StateFailed
-from protocols.collective.fragments import Schedule
-from protocols.collective.messages import RoundBegins
-from protocols.collective.rounds import FIRST_LINE, Fragment
-from protocols.collective.settings import CollectiveSpec
-from protocols.core import Received, Trained
-from protocols.ids import PeerID
+from murmura.protocols.collective.collective import Collective
+from murmura.protocols.collective.events import BeginRound, StateFailed
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.messages import RoundBegins
+from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.core import Received, Trained
+from murmura.protocols.ids import PeerID
 from tests.sim.collective.world import Node, World, peer
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.collective.fragments import Schedule, cut
+from murmura.protocols.collective.fragments import Schedule, cut
 
 TRANSFORMER = [
     ("embedding.weight", 50),

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.collective.messages import (
+from murmura.protocols.collective.messages import (
     FragmentStatus,
     Leaving,
     Message,
@@ -17,8 +17,8 @@ from protocols.collective.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
 
 LINE = b"l" * 16
 STANDING = PeerStatus(90, (FragmentStatus(60, (LINE, b"k" * 16), 90),))

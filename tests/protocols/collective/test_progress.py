@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from protocols.collective.events import AskStatus
-from protocols.collective.progress import ASKED_MAX, CHECK_S, KNOWN_MIN, PeerProgress
-from protocols.ids import PeerID
+from murmura.protocols.collective.events import AskStatus
+from murmura.protocols.collective.progress import ASKED_MAX, CHECK_S, KNOWN_MIN, PeerProgress
+from murmura.protocols.ids import PeerID
 
 OWN = PeerID(b"own")
 CROWD = tuple(PeerID(b"new%d" % index) for index in range(20))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.collective.settings import CollectiveSpec
-from protocols.run import (
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import (
     ByteTransformerSpec,
     ConvnetSpec,
     DigitsSpec,
@@ -14,7 +14,7 @@ from protocols.run import (
     TextSpec,
     run_from_plain,
 )
-from protocols.schema import SchemaError, decode
+from murmura.protocols.schema import SchemaError, decode
 
 
 def test_the_defaults_are_a_valid_table() -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from protocols.collective.messages import FragmentStatus, PeerStatus
-from protocols.collective.verdicts import judge, step_of
+from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
+from murmura.protocols.collective.verdicts import judge, step_of
 from tests.sim.collective.world import peer
 
 

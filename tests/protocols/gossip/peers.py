@@ -6,8 +6,8 @@ import random
 from collections.abc import Sequence
 from typing import TypeVar
 
-from protocols.core import ContactsFound, Trained
-from protocols.gossip.events import (
+from murmura.protocols.core import ContactsFound, Trained
+from murmura.protocols.gossip.events import (
     AnswerPush,
     Averaged,
     AverageModels,
@@ -18,11 +18,11 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.gossip import Gossip
-from protocols.gossip.messages import Push, Verdict
-from protocols.gossip.pushes import ModelLayout
-from protocols.gossip.settings import GossipSpec
-from protocols.ids import PeerID
+from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.messages import Push, Verdict
+from murmura.protocols.gossip.pushes import ModelLayout
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.ids import PeerID
 
 EffectT = TypeVar("EffectT")
 LAYOUT = ModelLayout(digest=b"l" * 32, part_elements=(100,))

@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from protocols.core import (
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -17,8 +17,8 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.errors import LocalProtocolError
-from protocols.gossip.events import (
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
     AskOffer,
@@ -39,11 +39,11 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.inbox import REPLACED_MAX
-from protocols.gossip.messages import Leaving, ModelOffer, PushAnswer, Verdict
-from protocols.gossip.neighbourhood import OUT_S
-from protocols.gossip.newcomer import CONTACTS_WAIT_S, ROUNDS_MAX
-from protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.inbox import REPLACED_MAX
+from murmura.protocols.gossip.messages import Leaving, ModelOffer, PushAnswer, Verdict
+from murmura.protocols.gossip.neighbourhood import OUT_S
+from murmura.protocols.gossip.newcomer import CONTACTS_WAIT_S, ROUNDS_MAX
+from murmura.protocols.gossip.settings import GossipSpec
 from tests.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
 
 SLOW = GossipSpec(average_after_batches=1000, buffer_share=1.0)

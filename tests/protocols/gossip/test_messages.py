@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.gossip.messages import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.gossip.messages import (
     Leaving,
     Message,
     ModelOffer,
@@ -17,7 +17,7 @@ from protocols.gossip.messages import (
     encode_message,
     signed_bytes,
 )
-from protocols.ids import RunID
+from murmura.protocols.ids import RunID
 from tests.protocols.gossip.peers import peer
 
 OFFER = ModelOffer(1, 2, b"l" * 32, 30, 4, b"r" * 32, b"s" * 64)

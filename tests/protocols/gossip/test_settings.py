@@ -2,8 +2,8 @@
 
 import pytest
 
-from protocols.gossip.settings import GossipSpec
-from protocols.schema import SchemaError, decode
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.schema import SchemaError, decode
 
 
 def test_the_defaults_are_a_valid_table() -> None:

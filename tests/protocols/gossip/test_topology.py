@@ -2,8 +2,8 @@
 
 import pytest
 
-from protocols.gossip.topology import Kind, Topology
-from protocols.ids import PeerID
+from murmura.protocols.gossip.topology import Kind, Topology
+from murmura.protocols.ids import PeerID
 from tests.protocols.gossip.peers import peer
 
 KINDS: tuple[Kind, ...] = ("random", "ring", "exponential", "full")

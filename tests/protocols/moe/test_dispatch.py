@@ -4,9 +4,9 @@ import math
 import random
 from collections import Counter
 
-from protocols.ids import PeerID
-from protocols.moe.dispatch import AVOIDED_FIRST_S, AVOIDED_MAX_S, Dispatch, absurd
-from protocols.moe.view import HostRecord
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.dispatch import AVOIDED_FIRST_S, AVOIDED_MAX_S, Dispatch, absurd
+from murmura.protocols.moe.view import HostRecord
 
 A, B = PeerID(b"aa"), PeerID(b"bb")
 

@@ -2,14 +2,14 @@ from __future__ import annotations
 
 import random
 
-from protocols.ids import PeerID
-from protocols.moe.announcements import Announcements
-from protocols.moe.generation import CHANGES_MAX, next_generation, plausible
-from protocols.moe.lookups import AGAIN_S, LATE_S, LOOKS_AT_ONCE, TOLD_S, LookUps
-from protocols.moe.messages import Stated
-from protocols.moe.search import BeamSearch, Found, LookUp
-from protocols.moe.uid import ExpertUID, Grid, Prefix
-from protocols.moe.view import UNUSED_S, HostRecord, HostStatement, PrefixView
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.announcements import Announcements
+from murmura.protocols.moe.generation import CHANGES_MAX, next_generation, plausible
+from murmura.protocols.moe.lookups import AGAIN_S, LATE_S, LOOKS_AT_ONCE, TOLD_S, LookUps
+from murmura.protocols.moe.messages import Stated
+from murmura.protocols.moe.search import BeamSearch, Found, LookUp
+from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.moe.view import UNUSED_S, HostRecord, HostStatement, PrefixView
 
 GRID = Grid("f", (40, 4))
 PREFIXES = list(GRID.prefixes())

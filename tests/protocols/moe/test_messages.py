@@ -5,9 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.moe.messages import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.moe.messages import (
     REPLICAS_MAX,
     STATED_MAX,
     Backward,
@@ -25,8 +25,8 @@ from protocols.moe.messages import (
     statement_untrusted,
     uid_untrusted,
 )
-from protocols.moe.uid import SIZE_MAX, ExpertUID, Grid, Prefix
-from protocols.records import VALUE_BYTES_MAX
+from murmura.protocols.moe.uid import SIZE_MAX, ExpertUID, Grid, Prefix
+from murmura.protocols.records import VALUE_BYTES_MAX
 
 OFFER = SnapshotOffer("ffn0.3.1", 2, 17, bytes(32), PeerID(b"host"), bytes(64))
 plain = st.recursive(

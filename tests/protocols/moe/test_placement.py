@@ -6,10 +6,10 @@ from collections import Counter
 
 import pytest
 
-from protocols.core import DrainWanted, Tick
-from protocols.ids import PeerID
-from protocols.moe.assignment import assign, preference
-from protocols.moe.events import (
+from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.assignment import assign, preference
+from murmura.protocols.moe.events import (
     Adopt,
     AnswerHandOver,
     Create,
@@ -31,12 +31,12 @@ from protocols.moe.events import (
     SnapshotKept,
     TakeSnapshot,
 )
-from protocols.moe.generation import changes, next_generation
-from protocols.moe.membership import DISTRUST_S, HAND_OVER_AGAIN_S
-from protocols.moe.messages import Seen, SnapshotOffer
-from protocols.moe.placement import Placement
-from protocols.moe.uid import Grid
-from protocols.moe.view import HostRecord
+from murmura.protocols.moe.generation import changes, next_generation
+from murmura.protocols.moe.membership import DISTRUST_S, HAND_OVER_AGAIN_S
+from murmura.protocols.moe.messages import Seen, SnapshotOffer
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.uid import Grid
+from murmura.protocols.moe.view import HostRecord
 from tests.protocols.moe.world import World
 
 UIDS = list(Grid("ffn0", (4, 4)).uids())

@@ -2,10 +2,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from protocols.core import DrainWanted
-from protocols.ids import PeerID
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.replicas import (
+from murmura.protocols.core import DrainWanted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.replicas import (
     APPOINT_AGAIN_S,
     CALM_S,
     HOSTLESS_S,
@@ -28,8 +28,8 @@ from protocols.moe.replicas import (
     RightfulSeen,
     StopServing,
 )
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 ME, HOST, OTHER, THIRD = (PeerID(name) for name in (b"me", b"host", b"other", b"third"))
 POPULAR, QUIET = ExpertUID("f", (0, 0)), ExpertUID("f", (0, 1))

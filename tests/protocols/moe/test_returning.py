@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping, Sequence
 
-from protocols.core import DrainWanted, Tick
-from protocols.ids import PeerID
-from protocols.moe.events import (
+from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import (
     Adopt,
     Create,
     Drop,
@@ -20,12 +20,12 @@ from protocols.moe.events import (
     NodesSeen,
     OffersFound,
 )
-from protocols.moe.generation import changes, next_generation
-from protocols.moe.messages import Seen, SnapshotOffer
-from protocols.moe.placement import Placement
-from protocols.moe.returning import RETURN_S
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.moe.view import HostRecord
+from murmura.protocols.moe.generation import changes, next_generation
+from murmura.protocols.moe.messages import Seen, SnapshotOffer
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.returning import RETURN_S
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.moe.view import HostRecord
 
 UIDS = list(Grid("ffn0", (2, 1)).uids())
 UID, LATER = UIDS

@@ -5,11 +5,11 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.ids import PeerID
-from protocols.moe.messages import Stated
-from protocols.moe.search import BeamSearch, Found, LookUp
-from protocols.moe.uid import ExpertUID, Grid, Prefix
-from protocols.moe.view import HostRecord, HostStatement, PrefixView
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Stated
+from murmura.protocols.moe.search import BeamSearch, Found, LookUp
+from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.moe.view import HostRecord, HostStatement, PrefixView
 
 A, B, C = PeerID(b"aa"), PeerID(b"bb"), PeerID(b"cc")
 

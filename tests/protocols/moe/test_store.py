@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-from protocols.ids import PeerID
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.store import Store
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.store import Store
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 UID = ExpertUID("ffn", (0, 1))
 HOST, NEXT, LIAR = PeerID(b"host"), PeerID(b"next"), PeerID(b"liar")

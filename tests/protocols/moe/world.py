@@ -10,9 +10,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import assert_never
 
-from protocols.core import DrainWanted, Tick
-from protocols.ids import PeerID
-from protocols.moe.events import (
+from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import (
     Adopt,
     Announce,
     AnswerHandOver,
@@ -38,10 +38,10 @@ from protocols.moe.events import (
     Suspected,
     TakeSnapshot,
 )
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.placement import Placement
-from protocols.moe.uid import ExpertUID
-from protocols.moe.view import HostRecord
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.view import HostRecord
 
 LAG_S = 1.0
 """Until others see what a node announces."""

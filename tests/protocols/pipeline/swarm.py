@@ -7,9 +7,9 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import cast
 
-from protocols.core import ContactsFound, Received, Send, Tick
-from protocols.ids import PeerID
-from protocols.pipeline.events import (
+from murmura.protocols.core import ContactsFound, Received, Send, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import (
     Effect,
     Event,
     Learned,
@@ -19,9 +19,9 @@ from protocols.pipeline.events import (
     StateLoaded,
     TallyChanged,
 )
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.messages import HeldState, Message, WorkWanted
-from protocols.pipeline.view import Member, Record
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.messages import HeldState, Message, WorkWanted
+from murmura.protocols.pipeline.view import Member, Record
 
 TRAINER = PeerID(b"trainer")
 SETTINGS = LedgerSettings(stages=1, microbatches=4, steps=100, silence_s=2.0, reduce_s=8.0)

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
-from protocols.ids import PeerID
-from protocols.pipeline.events import (
+from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
     DiscardGradient,
@@ -26,8 +26,8 @@ from protocols.pipeline.events import (
     StopWanted,
     TallyChanged,
 )
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.messages import (
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
     Announcement,
@@ -44,7 +44,7 @@ from protocols.pipeline.messages import (
     Refused,
     TallyReport,
 )
-from protocols.pipeline.view import Ballot, Member, MemberTally, Record, StageCommit
+from murmura.protocols.pipeline.view import Ballot, Member, MemberTally, Record, StageCommit
 from tests.protocols.pipeline.swarm import SETTINGS, Swarm
 
 ALL = 0b1111

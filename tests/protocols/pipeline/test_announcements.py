@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.pipeline.announcements import SPREADERS_MAX, Gossip
-from protocols.pipeline.messages import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.announcements import SPREADERS_MAX, Gossip
+from murmura.protocols.pipeline.messages import (
     Announcement,
     decode_announcement_untrusted,
     encode_announcement,

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from protocols.pipeline.balance import Balance
-from protocols.pipeline.messages import JoinWanted
-from protocols.pipeline.placement import MemberStatus, Staffing
+from murmura.protocols.pipeline.balance import Balance
+from murmura.protocols.pipeline.messages import JoinWanted
+from murmura.protocols.pipeline.placement import MemberStatus, Staffing
 from tests.protocols.pipeline.swarm import members, peer_ids
 
 PERIOD_S = 300.0

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 
-from protocols.ids import PeerID
-from protocols.pipeline.candidacy import Candidacy
-from protocols.pipeline.messages import Promise, TallyReport
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.view import Ballot, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.candidacy import Candidacy
+from murmura.protocols.pipeline.messages import Promise, TallyReport
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.view import Ballot, View
 from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
 

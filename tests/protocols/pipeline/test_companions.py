@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 
-from protocols.ids import PeerID
-from protocols.pipeline.companions import COMPANIONS_MAX, Companions, goes_on_from
-from protocols.pipeline.muster import Muster
-from protocols.pipeline.view import Fork, Member, Record, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.companions import COMPANIONS_MAX, Companions, goes_on_from
+from murmura.protocols.pipeline.muster import Muster
+from murmura.protocols.pipeline.view import Fork, Member, Record, View
 from tests.protocols.pipeline.swarm import peer_ids
 
 A, B, C, D = peer_ids(4)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from protocols.pipeline.coverage import Coverage
+from murmura.protocols.pipeline.coverage import Coverage
 from tests.protocols.pipeline.swarm import members
 
 FULL = 0b1111

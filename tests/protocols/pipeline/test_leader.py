@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-import protocols.pipeline.leader as module
-from protocols.core import Blame, Send
-from protocols.ids import PeerID
-from protocols.pipeline import membership
-from protocols.pipeline.events import Effect
-from protocols.pipeline.leader import Leader, LeaderMessage, Phase
-from protocols.pipeline.messages import (
+import murmura.protocols.pipeline.leader as module
+from murmura.protocols.core import Blame, Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline import membership
+from murmura.protocols.pipeline.events import Effect
+from murmura.protocols.pipeline.leader import Leader, LeaderMessage, Phase
+from murmura.protocols.pipeline.messages import (
     Accept,
     JoinWanted,
     Lease,
@@ -24,8 +24,8 @@ from protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from protocols.pipeline.pulse import Pulse
-from protocols.pipeline.view import LOSS_MAX, Ballot, MemberTally, Record, pack_ids
+from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.view import LOSS_MAX, Ballot, MemberTally, Record, pack_ids
 from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
 ALL = pack_ids(0b1111)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.ids import PeerID
-from protocols.pipeline import leases as module
-from protocols.pipeline.leases import Leases, first_generation
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline import leases as module
+from murmura.protocols.pipeline.leases import Leases, first_generation
 
 ANNE, BERT, CARL = (PeerID(name) for name in (b"anne", b"bert", b"carl"))
 ALL = 0b1111

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from protocols.ids import PeerID
-from protocols.pipeline.lost_majority import LostMajority, LostStages
-from protocols.pipeline.view import Member, Record
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.lost_majority import LostMajority, LostStages
+from murmura.protocols.pipeline.view import Member, Record
 
 A, B, C, D = (PeerID(bytes([0, 1, letter])) for letter in b"abcd")
 RECORD = Record(

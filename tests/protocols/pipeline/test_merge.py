@@ -7,13 +7,13 @@ import random
 
 import pytest
 
-from protocols.core import Tick
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.merge import CALL_SILENCES, Ask, Call, GiveWay, Merge, gives_way
-from protocols.pipeline.restart import Phase, Restart
-from protocols.pipeline.restart_events import Disk, Heard, Join, Tell
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.merge import CALL_SILENCES, Ask, Call, GiveWay, Merge, gives_way
+from murmura.protocols.pipeline.restart import Phase, Restart
+from murmura.protocols.pipeline.restart_events import Disk, Heard, Join, Tell
+from murmura.protocols.pipeline.restart_messages import (
     Back,
     Decided,
     Offer,
@@ -21,8 +21,8 @@ from protocols.pipeline.restart_messages import (
     decode_restart_untrusted,
     encode_restart,
 )
-from protocols.pipeline.term import begun_alone, history_of, shown
-from protocols.pipeline.view import (
+from murmura.protocols.pipeline.term import begun_alone, history_of, shown
+from murmura.protocols.pipeline.view import (
     BEGAN_MAX,
     FORK_ABSENT_MAX,
     Beginning,

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import unpack_untrusted
-from protocols.pipeline.messages import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
     Evaluated,
@@ -34,7 +34,7 @@ from protocols.pipeline.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.pipeline.view import Ballot, MemberTally, Record, StageCommit
+from murmura.protocols.pipeline.view import Ballot, MemberTally, Record, StageCommit
 from tests.protocols.pipeline.swarm import members, peer_ids
 
 PEER = peer_ids(1)[0]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from protocols.ids import PeerID
-from protocols.pipeline import patience as module
-from protocols.pipeline.patience import Patience
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline import patience as module
+from murmura.protocols.pipeline.patience import Patience
 
 ANNE, BERT = PeerID(b"anne"), PeerID(b"bert")
 

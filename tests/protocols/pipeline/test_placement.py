@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.pipeline.messages import HeldState, JoinWanted
-from protocols.pipeline.placement import MemberStatus, Staffing
+from murmura.protocols.pipeline.messages import HeldState, JoinWanted
+from murmura.protocols.pipeline.placement import MemberStatus, Staffing
 from tests.protocols.pipeline.swarm import members, peer_ids
 
 

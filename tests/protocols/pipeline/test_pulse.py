@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-import protocols.pipeline.pulse as module
-from protocols.ids import PeerID
-from protocols.pipeline.pulse import Pulse
+import murmura.protocols.pipeline.pulse as module
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.pulse import Pulse
 
 FIRST, SECOND, THIRD = (PeerID(name) for name in (b"first", b"second", b"third"))
 

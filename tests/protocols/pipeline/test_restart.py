@@ -10,11 +10,11 @@ from collections import deque
 
 import pytest
 
-from protocols.core import Tick
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.restart import Phase, Restart
-from protocols.pipeline.restart_events import (
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.restart import Phase, Restart
+from murmura.protocols.pipeline.restart_events import (
     Begin,
     Disk,
     Effect,
@@ -26,7 +26,7 @@ from protocols.pipeline.restart_events import (
     VoteWritten,
     WriteVote,
 )
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.pipeline.restart_messages import (
     Back,
     Decided,
     GoBack,
@@ -38,8 +38,8 @@ from protocols.pipeline.restart_messages import (
     decode_restart_untrusted,
     encode_restart,
 )
-from protocols.pipeline.term import begun_alone
-from protocols.pipeline.view import Ballot, Beginning, Fork, Member, Record
+from murmura.protocols.pipeline.term import begun_alone
+from murmura.protocols.pipeline.view import Ballot, Beginning, Fork, Member, Record
 from tests.protocols.pipeline.swarm import peer_ids
 
 SETTINGS = LedgerSettings(stages=2, microbatches=4, steps=1000, silence_s=1.0)

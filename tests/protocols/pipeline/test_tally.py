@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.pipeline.tally import Attempt, Refusal, Settled, Tally, Work
+from murmura.protocols.pipeline.tally import Attempt, Refusal, Settled, Tally, Work
 
 FIRST, SECOND = Attempt(10, 1), Attempt(10, 2)
 NEWER_LEASE = Attempt(11, 1)

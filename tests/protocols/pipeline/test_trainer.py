@@ -6,14 +6,14 @@ import math
 import random
 from dataclasses import replace
 
-from protocols.core import Send
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.leases import first_generation
-from protocols.pipeline.messages import Evaluated, Lease, WorkWanted
-from protocols.pipeline.tally import Attempt, Settled
-from protocols.pipeline.trainer import Trainer
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.core import Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.leases import first_generation
+from murmura.protocols.pipeline.messages import Evaluated, Lease, WorkWanted
+from murmura.protocols.pipeline.tally import Attempt, Settled
+from murmura.protocols.pipeline.trainer import Trainer
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -30,8 +30,8 @@ from protocols.pipeline.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
-from protocols.pipeline.view import Member, Record, pack_ids
-from protocols.replies import ErrorCode
+from murmura.protocols.pipeline.view import Member, Record, pack_ids
+from murmura.protocols.replies import ErrorCode
 
 SETTINGS = LedgerSettings(stages=2, microbatches=4, steps=100, evaluation_microbatches=2)
 LEAD, FRONT, BACK, OTHER_BACK = (PeerID(name) for name in (b"lead", b"front", b"back-a", b"back-b"))

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import (
     Ballot,
     Member,
     MemberTally,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.pipeline.window import MOST, Window
+from murmura.protocols.pipeline.window import MOST, Window
 
 
 def settle(way_s: float, slowest_s: float, *, first: int = 4) -> int:

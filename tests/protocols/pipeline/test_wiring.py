@@ -8,9 +8,9 @@ from collections import Counter
 
 import pytest
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import Member, View
-from protocols.pipeline.wiring import Wiring, neighbours
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Member, View
+from murmura.protocols.pipeline.wiring import Wiring, neighbours
 
 FAST, SLOW, NEW = (PeerID(name) for name in (b"fast", b"slow", b"new"))
 MOST = 32

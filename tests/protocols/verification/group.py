@@ -6,14 +6,14 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from node.host.identity import verify_signature
-from protocols.core import Blame, Received, Send, Tick
-from protocols.ids import PeerID, RunID
-from protocols.verification.audit import Audit
-from protocols.verification.events import Check, Checked, Found, MeanAgreed
-from protocols.verification.evidence import Proven, encode_evidence, examine_untrusted
-from protocols.verification.messages import Commitment, Committed, group_digest
-from protocols.verification.words import digest, sign
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.core import Blame, Received, Send, Tick
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.verification.audit import Audit
+from murmura.protocols.verification.events import Check, Checked, Found, MeanAgreed
+from murmura.protocols.verification.evidence import Proven, encode_evidence, examine_untrusted
+from murmura.protocols.verification.messages import Commitment, Committed, group_digest
+from murmura.protocols.verification.words import digest, sign
 from tests.fakes.signer import SeededSigner
 
 RUN = RunID(b"r" * 32)

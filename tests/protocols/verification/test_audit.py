@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from protocols.core import Received
-from protocols.verification.audit import KEPT_MAX, REVEAL_S
-from protocols.verification.drawing import draw_order, draw_pairs
-from protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
-from protocols.verification.messages import Accusation, Verdict
-from protocols.verification.words import digest, sign
+from murmura.protocols.core import Received
+from murmura.protocols.verification.audit import KEPT_MAX, REVEAL_S
+from murmura.protocols.verification.drawing import draw_order, draw_pairs
+from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
+from murmura.protocols.verification.messages import Accusation, Verdict
+from murmura.protocols.verification.words import digest, sign
 from tests.protocols.verification.group import RUN, Group
 
 

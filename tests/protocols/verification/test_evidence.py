@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.host.identity import verify_signature
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID, RunID
-from protocols.schema import decode
-from protocols.verification.evidence import (
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.schema import decode
+from murmura.protocols.verification.evidence import (
     EVIDENCE_BYTES_MAX,
     Evidence,
     Judgement,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.verification.probation import KNOWN_MAX, PACKED_BYTES, Worked
+from murmura.protocols.verification.probation import KNOWN_MAX, PACKED_BYTES, Worked
 
 PROBATION = 4
 A, B, C = (bytes([letter]) * 8 for letter in b"abc")

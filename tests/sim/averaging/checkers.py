@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from protocols.averaging.events import (
+from murmura.protocols.averaging.events import (
     RoundAborted,
     RoundCancelled,
     RoundFinished,
     RoundWanted,
     StartExchange,
 )
-from protocols.averaging.messages import Agree
-from protocols.core import Blame
-from protocols.ids import PeerID
+from murmura.protocols.averaging.messages import Agree
+from murmura.protocols.core import Blame
+from murmura.protocols.ids import PeerID
 from tests.sim.averaging.exchange import Vector
 from tests.sim.engine import checker
 from tests.sim.engine.checker import on

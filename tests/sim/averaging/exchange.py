@@ -10,8 +10,8 @@ import hashlib
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from protocols.averaging.events import ExchangeFailed, FetchMean, MeanReady, StartExchange
-from protocols.ids import PeerID
+from murmura.protocols.averaging.events import ExchangeFailed, FetchMean, MeanReady, StartExchange
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.call import Call
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from protocols.averaging.messages import (
+from murmura.protocols.averaging.messages import (
     Begin,
     Form,
     Have,
@@ -27,7 +27,7 @@ from protocols.averaging.messages import (
     Trouble,
     round_id_of,
 )
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.averaging.exchange import Sum, Vector
 
 if TYPE_CHECKING:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.averaging.averaging import Averaging
-from protocols.averaging.events import (
+from murmura.protocols.averaging.averaging import Averaging
+from murmura.protocols.averaging.events import (
     ExchangeFailed,
     FetchMean,
     ForgetRound,
@@ -17,8 +17,8 @@ from protocols.averaging.events import (
     RoundWanted,
     StartExchange,
 )
-from protocols.core import ContactsFound, LookForContacts, PeerDown, Received
-from protocols.ids import PeerID
+from murmura.protocols.core import ContactsFound, LookForContacts, PeerDown, Received
+from murmura.protocols.ids import PeerID
 from tests.sim.averaging.exchange import OWNERS_SHARE, Exchange, FetchCall, Held, Pull, Sum, Vector
 from tests.sim.engine.peer import SimPeer
 

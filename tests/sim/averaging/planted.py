@@ -6,11 +6,11 @@ import dataclasses
 import math
 from typing import Any, Final
 
-from protocols.averaging.averaging import Averaging
-from protocols.averaging.meeting import Meetings
-from protocols.averaging.messages import Begin, Have
-from protocols.averaging.round import Round
-from protocols.core import Blame
+from murmura.protocols.averaging.averaging import Averaging
+from murmura.protocols.averaging.meeting import Meetings
+from murmura.protocols.averaging.messages import Begin, Have
+from murmura.protocols.averaging.round import Round
+from murmura.protocols.core import Blame
 from tests.sim.averaging.checkers import (
     AgreedFirst,
     AveragingGoesOn,

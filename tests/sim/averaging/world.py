@@ -6,9 +6,9 @@ import random
 from collections.abc import Sequence
 from typing import Any, Final
 
-from protocols.averaging.messages import Have
-from protocols.averaging.settings import AveragingSpec
-from protocols.ids import PeerID
+from murmura.protocols.averaging.messages import Have
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.ids import PeerID
 from tests.sim.averaging.checkers import ALL
 from tests.sim.averaging.faults import AveragingFaults, AveragingInjector
 from tests.sim.averaging.peer import AveragingPeer

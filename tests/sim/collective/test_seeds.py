@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.settings import CollectiveSpec
 from tests.sim.collective.world import World
 
 FAULTS_S = 150.0

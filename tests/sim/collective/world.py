@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from protocols.collective.collective import Collective
-from protocols.collective.events import (
+from murmura.protocols.collective.collective import Collective
+from murmura.protocols.collective.events import (
     AdoptState,
     ApplyMean,
     AskStatus,
@@ -37,10 +37,10 @@ from protocols.collective.events import (
     TakeOuter,
     TrainStep,
 )
-from protocols.collective.fragments import Schedule
-from protocols.collective.rounds import Fragment
-from protocols.collective.settings import CollectiveSpec
-from protocols.core import (
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.rounds import Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     DrainWanted,
@@ -51,7 +51,7 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 GATHER_S = 3.0
 """A group waits so long for members after the first one."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 if TYPE_CHECKING:
     from tests.sim.engine.peer import SimPeer

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.clock import Clock
 
 Link: TypeAlias = tuple[PeerID, PeerID]

@@ -9,8 +9,8 @@ import random
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from protocols.core import Blame, Publish, Send, Tick
-from protocols.ids import PeerID
+from murmura.protocols.core import Blame, Publish, Send, Tick
+from murmura.protocols.ids import PeerID
 
 if TYPE_CHECKING:
     from tests.sim.engine.world import World

@@ -13,8 +13,8 @@ from unittest import mock
 
 import pytest
 
-from protocols.core import ContactsFound, Received, Send, Tick
-from protocols.ids import PeerID
+from murmura.protocols.core import ContactsFound, Received, Send, Tick
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import Checker, Progress, ViolationError, on
 from tests.sim.engine.faults import Faults
 from tests.sim.engine.peer import SimPeer

@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 if TYPE_CHECKING:
     from tests.sim.engine.peer import SimPeer

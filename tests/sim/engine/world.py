@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import Checker, Watch
 from tests.sim.engine.clock import Clock
 from tests.sim.engine.directory import SimDirectory

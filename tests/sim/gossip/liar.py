@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from protocols.gossip.messages import Leaving, OfferWanted, Push, Verdict
-from protocols.ids import PeerID
+from murmura.protocols.gossip.messages import Leaving, OfferWanted, Push, Verdict
+from murmura.protocols.ids import PeerID
 from tests.sim.gossip.model import Part
 from tests.sim.gossip.peer import Body
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.core import (
+from murmura.protocols.core import (
     ContactsFound,
     DrainWanted,
     Left,
@@ -15,7 +15,7 @@ from protocols.core import (
     Received,
     Trained,
 )
-from protocols.gossip.events import (
+from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
     AskOffer,
@@ -37,9 +37,9 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.gossip import Gossip
-from protocols.gossip.messages import ModelOffer, Push, PushAnswer
-from protocols.ids import PeerID
+from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.messages import ModelOffer, Push, PushAnswer
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.call import Call
 from tests.sim.engine.peer import SimPeer
 from tests.sim.gossip import model as models

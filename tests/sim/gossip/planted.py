@@ -6,13 +6,13 @@ import dataclasses
 import math
 from typing import Any, Final
 
-from protocols.core import Blame
-from protocols.gossip.events import AnswerPush, ModelArrived, SnapshotTaken
-from protocols.gossip.gossip import Gossip
-from protocols.gossip.inbox import Inbox
-from protocols.gossip.neighbourhood import Neighbourhood
-from protocols.gossip.newcomer import Newcomer
-from protocols.gossip.pushes import Pushes
+from murmura.protocols.core import Blame
+from murmura.protocols.gossip.events import AnswerPush, ModelArrived, SnapshotTaken
+from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.inbox import Inbox
+from murmura.protocols.gossip.neighbourhood import Neighbourhood
+from murmura.protocols.gossip.newcomer import Newcomer
+from murmura.protocols.gossip.pushes import Pushes
 from tests.sim.engine.subject import Planted
 from tests.sim.gossip.checkers import (
     Bounded,

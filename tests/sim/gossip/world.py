@@ -6,9 +6,9 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from protocols.gossip.pushes import ModelLayout
-from protocols.gossip.settings import GossipSpec
-from protocols.ids import PeerID
+from murmura.protocols.gossip.pushes import ModelLayout
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import Checker
 from tests.sim.engine.world import World
 from tests.sim.gossip.checkers import ALL

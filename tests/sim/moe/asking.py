@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.ids import PeerID
-from protocols.moe.messages import Message, SnapshotOffer
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Message, SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.call import Call
 from tests.sim.moe.state import State
 

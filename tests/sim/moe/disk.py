@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from protocols.moe.messages import Seen, SnapshotOffer
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.messages import Seen, SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.moe.state import Held, offer_of
 
 if TYPE_CHECKING:

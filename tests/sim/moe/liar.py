@@ -12,8 +12,8 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from protocols.moe.generation import next_generation
-from protocols.moe.messages import (
+from murmura.protocols.moe.generation import next_generation
+from murmura.protocols.moe.messages import (
     HOSTS_MAX,
     Average,
     HandOver,
@@ -27,7 +27,7 @@ from protocols.moe.messages import (
     Stated,
     statement_bytes,
 )
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.moe.asking import ControlCall, ExpertCall
 from tests.sim.moe.state import State, offer_of
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from protocols.ids import PeerID
-from protocols.moe.messages import Message
-from protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Message
+from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
 from tests.sim.moe.state import State
 
 

@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.core import DrainWanted
-from protocols.ids import PeerID
-from protocols.moe.admission import judge_call, judge_gradient
-from protocols.moe.announcements import Announcements
-from protocols.moe.events import (
+from murmura.protocols.core import DrainWanted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.admission import judge_call, judge_gradient
+from murmura.protocols.moe.announcements import Announcements
+from murmura.protocols.moe.events import (
     Adopt,
     Announce,
     AnswerHandOver,
@@ -37,8 +37,8 @@ from protocols.moe.events import (
     Suspected,
     TakeSnapshot,
 )
-from protocols.moe.lookups import LookUps
-from protocols.moe.messages import (
+from murmura.protocols.moe.lookups import LookUps
+from murmura.protocols.moe.messages import (
     Alive,
     Average,
     HandOver,
@@ -54,8 +54,8 @@ from protocols.moe.messages import (
     SnapshotWanted,
     Taken,
 )
-from protocols.moe.placement import Placement
-from protocols.moe.replicas import (
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.replicas import (
     Appoint,
     AverageWith,
     Name,
@@ -64,9 +64,9 @@ from protocols.moe.replicas import (
     Replicate,
     StopServing,
 )
-from protocols.moe.store import Store
-from protocols.moe.uid import ExpertUID, Prefix
-from protocols.moe.view import HostStatement, PrefixView
+from murmura.protocols.moe.store import Store
+from murmura.protocols.moe.uid import ExpertUID, Prefix
+from murmura.protocols.moe.view import HostStatement, PrefixView
 from tests.sim.engine.compute import SimCompute
 from tests.sim.engine.peer import SimPeer
 from tests.sim.moe.asking import DRAINING, REFUSED, ControlCall, ExpertCall, FetchCall

@@ -7,19 +7,19 @@ import math
 from collections import deque
 from typing import Any, Final
 
-from protocols.moe import evidence, placement, replicas, returning
-from protocols.moe.admission import judge_call
-from protocols.moe.announcements import Announcements
-from protocols.moe.events import Adopt, AnswerHandOver, HandedOver, Left
-from protocols.moe.generation import next_generation
-from protocols.moe.lookups import LookUps
-from protocols.moe.membership import Membership
-from protocols.moe.placement import Placement
-from protocols.moe.replicas import Replicas
-from protocols.moe.returning import Returning
-from protocols.moe.search import BeamSearch, Found
-from protocols.moe.store import Store
-from protocols.moe.view import PrefixView
+from murmura.protocols.moe import evidence, placement, replicas, returning
+from murmura.protocols.moe.admission import judge_call
+from murmura.protocols.moe.announcements import Announcements
+from murmura.protocols.moe.events import Adopt, AnswerHandOver, HandedOver, Left
+from murmura.protocols.moe.generation import next_generation
+from murmura.protocols.moe.lookups import LookUps
+from murmura.protocols.moe.membership import Membership
+from murmura.protocols.moe.placement import Placement
+from murmura.protocols.moe.replicas import Replicas
+from murmura.protocols.moe.returning import Returning
+from murmura.protocols.moe.search import BeamSearch, Found
+from murmura.protocols.moe.store import Store
+from murmura.protocols.moe.view import PrefixView
 from tests.sim.engine.subject import Planted
 from tests.sim.moe import peer as shell
 from tests.sim.moe.checkers import (

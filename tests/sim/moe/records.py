@@ -6,9 +6,9 @@ import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from protocols.ids import PeerID
-from protocols.moe.messages import Stated, statement_untrusted
-from protocols.moe.uid import Prefix
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import Stated, statement_untrusted
+from murmura.protocols.moe.uid import Prefix
 
 if TYPE_CHECKING:
     from tests.sim.moe.world import MoeWorld

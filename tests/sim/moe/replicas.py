@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.core import DrainWanted
-from protocols.ids import PeerID
-from protocols.moe.messages import (
+from murmura.protocols.core import DrainWanted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import (
     Average,
     Averaged,
     Message,
@@ -16,7 +16,7 @@ from protocols.moe.messages import (
     SnapshotOffer,
     Taken,
 )
-from protocols.moe.replicas import (
+from murmura.protocols.moe.replicas import (
     Appoint,
     Appointed,
     AverageAsked,
@@ -35,7 +35,7 @@ from protocols.moe.replicas import (
     RightfulSeen,
     StopServing,
 )
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.moe.asking import REFUSED, ControlCall, FetchCall
 from tests.sim.moe.notes import Blended, ExpertStepped
 from tests.sim.moe.state import Held, HostedExpert, State

@@ -22,12 +22,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from protocols.ids import PeerID
-from protocols.moe.lookups import PATIENCE_S, LookUps
-from protocols.moe.messages import Stated
-from protocols.moe.search import BeamSearch, Found, LookUp
-from protocols.moe.uid import ExpertUID, Grid, Prefix
-from protocols.moe.view import HostStatement, PrefixView
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.lookups import PATIENCE_S, LookUps
+from murmura.protocols.moe.messages import Stated
+from murmura.protocols.moe.search import BeamSearch, Found, LookUp
+from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
+from murmura.protocols.moe.view import HostStatement, PrefixView
 from tests.sim.engine.clock import Clock
 
 SIZES: Final = (100, 1_000, 10_000)

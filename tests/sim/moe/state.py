@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from protocols.ids import PeerID
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
 
 
 @dataclass(frozen=True, slots=True)

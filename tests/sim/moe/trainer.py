@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.ids import PeerID
-from protocols.moe.dispatch import ELSEWHERE, Dispatch
-from protocols.moe.lookups import PATIENCE_S
-from protocols.moe.search import BeamSearch, Found
-from protocols.moe.uid import ExpertUID, Grid
-from protocols.moe.view import HostRecord
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.dispatch import ELSEWHERE, Dispatch
+from murmura.protocols.moe.lookups import PATIENCE_S
+from murmura.protocols.moe.search import BeamSearch, Found
+from murmura.protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.moe.view import HostRecord
 from tests.sim.moe.asking import ExpertCall
 from tests.sim.moe.notes import Faulted, SearchEnded
 

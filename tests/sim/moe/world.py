@@ -6,8 +6,8 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.moe.uid import ExpertUID, Grid
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.uid import ExpertUID, Grid
 from tests.sim.engine.checker import Checker
 from tests.sim.engine.world import World
 from tests.sim.moe.checkers import ALL

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
     Heartbeat,
@@ -15,7 +15,7 @@ from protocols.pipeline.messages import (
     Records,
     Refused,
 )
-from protocols.pipeline.view import Ballot
+from murmura.protocols.pipeline.view import Ballot
 
 if TYPE_CHECKING:
     from tests.sim.pipeline.world import PipelineWorld

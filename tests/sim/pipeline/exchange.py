@@ -11,9 +11,9 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import StartReduce
-from protocols.pipeline.view import Ballot
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import StartReduce
+from murmura.protocols.pipeline.view import Ballot
 
 if TYPE_CHECKING:
     from tests.sim.pipeline.world import PipelineWorld

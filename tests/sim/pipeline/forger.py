@@ -11,8 +11,8 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
     Heartbeat,
@@ -23,7 +23,7 @@ from protocols.pipeline.messages import (
     Refused,
     TallyReport,
 )
-from protocols.pipeline.view import (
+from murmura.protocols.pipeline.view import (
     ROUND_MAX,
     Ballot,
     Member,

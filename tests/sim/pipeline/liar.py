@@ -11,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.leases import first_generation
-from protocols.pipeline.messages import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.leases import first_generation
+from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
     Announcement,
@@ -32,13 +32,13 @@ from protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from protocols.pipeline.tally import Attempt
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.tally import Attempt
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
 )
-from protocols.pipeline.view import Ballot, Member, Record, ids_of, pack_ids
+from murmura.protocols.pipeline.view import Ballot, Member, Record, ids_of, pack_ids
 from tests.sim.pipeline.stage import MakeEvent, signature_for
 
 if TYPE_CHECKING:

@@ -12,10 +12,10 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from protocols.core import Send
-from protocols.ids import PeerID
-from protocols.pipeline.events import TallyChanged
-from protocols.pipeline.messages import (
+from murmura.protocols.core import Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import TallyChanged
+from murmura.protocols.pipeline.messages import (
     Evaluated,
     Heartbeat,
     Lease,
@@ -28,14 +28,14 @@ from protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from protocols.pipeline.tally import Settled
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.tally import Settled
+from murmura.protocols.pipeline.trainer_events import (
     CallAnswered,
     ClaimAnswered,
     SettleAnswered,
     TrainerEvent,
 )
-from protocols.pipeline.view import Ballot, Record, pack_ids, unpack_ids
+from murmura.protocols.pipeline.view import Ballot, Record, pack_ids, unpack_ids
 from tests.sim.pipeline.stage import MakeEvent
 
 if TYPE_CHECKING:

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from protocols.pipeline.tally import Attempt
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.tally import Attempt
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
     TrainerEvent,
 )
-from protocols.pipeline.view import Record
+from murmura.protocols.pipeline.view import Record
 
 
 @dataclass(slots=True)

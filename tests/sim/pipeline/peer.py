@@ -7,9 +7,9 @@ import math
 import random
 from typing import TYPE_CHECKING, TypeAlias, assert_never
 
-from protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
-from protocols.ids import PeerID
-from protocols.pipeline.events import (
+from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import (
     FAREWELLS_MAX,
     Admitted,
     ApplyStep,
@@ -25,10 +25,10 @@ from protocols.pipeline.events import (
     StartReduce,
     StopWanted,
 )
-from protocols.pipeline.member import Ledger
-from protocols.pipeline.messages import Announcement, HeldState, Lease, Message, Records
-from protocols.pipeline.trainer import Trainer
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.messages import Announcement, HeldState, Lease, Message, Records
+from murmura.protocols.pipeline.trainer import Trainer
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -41,7 +41,7 @@ from protocols.pipeline.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
-from protocols.pipeline.view import Record
+from murmura.protocols.pipeline.view import Record
 from tests.sim.engine.peer import SimPeer
 from tests.sim.pipeline.notes import LastWritten
 from tests.sim.pipeline.stage import BACKWARD, SimStage

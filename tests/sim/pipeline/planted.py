@@ -6,9 +6,9 @@ import dataclasses
 from typing import Any, Final
 from unittest import mock
 
-from protocols.core import Blame
-from protocols.pipeline import announcements as gossip
-from protocols.pipeline import (
+from murmura.protocols.core import Blame
+from murmura.protocols.pipeline import announcements as gossip
+from murmura.protocols.pipeline import (
     balance,
     candidacy,
     coverage,
@@ -23,9 +23,9 @@ from protocols.pipeline import (
     succession,
     tally,
 )
-from protocols.pipeline import trainer as trainer_core
-from protocols.pipeline import view as views
-from protocols.pipeline.events import Admitted, DiscardGradient
+from murmura.protocols.pipeline import trainer as trainer_core
+from murmura.protocols.pipeline import view as views
+from murmura.protocols.pipeline.events import Admitted, DiscardGradient
 from tests.sim.engine.subject import Planted
 from tests.sim.pipeline import stage as pipeline_stage
 from tests.sim.pipeline.checkers.aborted_changes_nothing import AbortedChangesNothing

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.events import LedgerSettings
 from tests.sim.engine.scale import Scale, Size
 from tests.sim.engine.world import World
 from tests.sim.pipeline.faults import PipelineFaults

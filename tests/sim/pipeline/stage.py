@@ -15,9 +15,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
-from protocols.core import Tick
-from protocols.ids import PeerID
-from protocols.pipeline.events import (
+from murmura.protocols.core import Tick
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import (
     Admitted,
     FetchFailed,
     ReduceFailed,
@@ -26,9 +26,9 @@ from protocols.pipeline.events import (
     StateLoaded,
     TallyChanged,
 )
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.tally import Attempt, Refusal, Settled, Tally, Work
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.tally import Attempt, Refusal, Settled, Tally, Work
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
@@ -38,9 +38,9 @@ from protocols.pipeline.trainer_events import (
     SettleAnswered,
     TrainerEvent,
 )
-from protocols.pipeline.view import MICROBATCHES_MAX, Ballot, Record, ids_of
-from protocols.replies import ErrorCode
-from protocols.state import (
+from murmura.protocols.pipeline.view import MICROBATCHES_MAX, Ballot, Record, ids_of
+from murmura.protocols.replies import ErrorCode
+from murmura.protocols.state import (
     DonorsLeft,
     Effect,
     Event,

@@ -8,18 +8,18 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from protocols.core import Send
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.messages import Lease
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.core import Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.messages import Lease
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
     CallFailed,
 )
-from protocols.pipeline.view import Record
-from protocols.replies import ErrorCode
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.replies import ErrorCode
 from tests.sim.engine.call import Call
 from tests.sim.engine.checker import Checker
 from tests.sim.engine.world import World

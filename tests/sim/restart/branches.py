@@ -31,10 +31,10 @@ _EXCUSED: Final = {
 
 MEASURED: Final = Measured(
     {
-        "protocols.pipeline.companions": _CORES / "companions.py",
-        "protocols.pipeline.muster": _CORES / "muster.py",
-        "protocols.pipeline.restart": _CORES / "restart.py",
-        "protocols.pipeline.merge": _CORES / "merge.py",
+        "murmura.protocols.pipeline.companions": _CORES / "companions.py",
+        "murmura.protocols.pipeline.muster": _CORES / "muster.py",
+        "murmura.protocols.pipeline.restart": _CORES / "restart.py",
+        "murmura.protocols.pipeline.merge": _CORES / "merge.py",
     },
     _EXCUSED,
 )

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
-from protocols.pipeline.merge import GiveWay
-from protocols.pipeline.restart_events import Begin, NoteTerm, Tell, WriteVote
-from protocols.pipeline.restart_messages import Back, Decided, RestartAccepted, RestartPromise
-from protocols.pipeline.term import history_of
-from protocols.pipeline.view import Member, Record
+from murmura.protocols.pipeline.merge import GiveWay
+from murmura.protocols.pipeline.restart_events import Begin, NoteTerm, Tell, WriteVote
+from murmura.protocols.pipeline.restart_messages import (
+    Back,
+    Decided,
+    RestartAccepted,
+    RestartPromise,
+)
+from murmura.protocols.pipeline.term import history_of
+from murmura.protocols.pipeline.view import Member, Record
 from tests.sim.engine.checker import Checker, Progress, on
 from tests.sim.restart import notes
 from tests.sim.restart.disk import holders

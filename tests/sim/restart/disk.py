@@ -6,11 +6,11 @@ import hashlib
 from collections import deque
 from dataclasses import dataclass, field
 
-from protocols.ids import PeerID
-from protocols.pipeline.companions import Companions, decides_after
-from protocols.pipeline.restart_events import Disk, Vote
-from protocols.pipeline.restart_messages import Offer
-from protocols.pipeline.view import Record, is_of_history
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.companions import Companions, decides_after
+from murmura.protocols.pipeline.restart_events import Disk, Vote
+from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.view import Record, is_of_history
 
 OFFERS_KEPT = 3
 

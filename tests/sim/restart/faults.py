@@ -6,10 +6,10 @@ import random
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from protocols.ids import PeerID
-from protocols.pipeline.restart_messages import Running
-from protocols.pipeline.term import begun_alone
-from protocols.pipeline.view import Fork, Member, Record
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.restart_messages import Running
+from murmura.protocols.pipeline.term import begun_alone
+from murmura.protocols.pipeline.view import Fork, Member, Record
 from tests.sim.engine.faults import Faults, Injector, count, never, share, source
 
 if TYPE_CHECKING:

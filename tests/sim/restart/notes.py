@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from protocols.pipeline.view import Record
+from murmura.protocols.pipeline.view import Record
 
 
 @dataclass(frozen=True, slots=True)

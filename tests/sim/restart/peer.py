@@ -6,11 +6,11 @@ import random
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from protocols.ids import PeerID
-from protocols.pipeline.lost_majority import LostMajority
-from protocols.pipeline.merge import Ask, Call, GiveWay, Merge
-from protocols.pipeline.restart import Phase, Restart
-from protocols.pipeline.restart_events import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.lost_majority import LostMajority
+from murmura.protocols.pipeline.merge import Ask, Call, GiveWay, Merge
+from murmura.protocols.pipeline.restart import Phase, Restart
+from murmura.protocols.pipeline.restart_events import (
     Begin,
     Disk,
     Heard,
@@ -22,9 +22,9 @@ from protocols.pipeline.restart_events import (
     VoteWritten,
     WriteVote,
 )
-from protocols.pipeline.restart_messages import Back, RestartMessage, Running
-from protocols.pipeline.term import history_of, shown
-from protocols.pipeline.view import Record
+from murmura.protocols.pipeline.restart_messages import Back, RestartMessage, Running
+from murmura.protocols.pipeline.term import history_of, shown
+from murmura.protocols.pipeline.view import Record
 from tests.sim.engine.peer import SimPeer
 from tests.sim.restart.disk import SimDisk
 

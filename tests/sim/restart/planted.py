@@ -6,13 +6,13 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any, Final
 
-from protocols.ids import PeerID
-from protocols.pipeline import merge, restart
-from protocols.pipeline.merge import Merge
-from protocols.pipeline.restart import Phase, Restart
-from protocols.pipeline.restart_events import Begin, Tell, Vote, WriteVote
-from protocols.pipeline.restart_messages import Offer
-from protocols.pipeline.view import Record, View
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline import merge, restart
+from murmura.protocols.pipeline.merge import Merge
+from murmura.protocols.pipeline.restart import Phase, Restart
+from murmura.protocols.pipeline.restart_events import Begin, Tell, Vote, WriteVote
+from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.view import Record, View
 from tests.sim.engine.subject import Planted
 from tests.sim.restart import disk
 from tests.sim.restart.checkers import (

@@ -10,11 +10,11 @@ import itertools
 import random
 from collections.abc import Sequence
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.restart import _voters
-from protocols.pipeline.term import history_of, shown
-from protocols.pipeline.view import Ballot, Member, Record, StageCommit, is_of_history
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.restart import _voters
+from murmura.protocols.pipeline.term import history_of, shown
+from murmura.protocols.pipeline.view import Ballot, Member, Record, StageCommit, is_of_history
 from tests.sim.engine.checker import Checker
 from tests.sim.engine.faults import source
 from tests.sim.engine.world import World

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.core import Blame
-from protocols.errors import RemoteProtocolError
-from protocols.ids import PeerID
-from protocols.verification.audit import KEPT_MAX
-from protocols.verification.events import Check, Checked, Found
-from protocols.verification.evidence import Judgement, encode_evidence, examine_untrusted
+from murmura.protocols.core import Blame
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.audit import KEPT_MAX
+from murmura.protocols.verification.events import Check, Checked, Found
+from murmura.protocols.verification.evidence import Judgement, encode_evidence, examine_untrusted
 from tests.sim.engine import checker
 from tests.sim.engine.checker import on
 from tests.sim.verification.exchange import RUN, verify

@@ -5,15 +5,15 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass, field
 
-from protocols.ids import PeerID, RunID
-from protocols.verification.messages import (
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.verification.messages import (
     Commitment,
     Committed,
     Summed,
     group_digest,
     sum_matter,
 )
-from protocols.verification.words import Word, digest, sign
+from murmura.protocols.verification.words import Word, digest, sign
 
 RUN = RunID(b"simulated run".ljust(32))
 CHUNKS = 4

@@ -17,10 +17,10 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.verification.evidence import GUILTY, INNOCENT, verdict_matter
-from protocols.verification.messages import Accusation, Cast, Reveal, Verdict
-from protocols.verification.words import Word, sign
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.evidence import GUILTY, INNOCENT, verdict_matter
+from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict
+from murmura.protocols.verification.words import Word, sign
 from tests.sim.verification.exchange import RUN, SimSigner
 
 FALSE_WORK: Final = "hands in false work"

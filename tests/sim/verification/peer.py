@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, Literal
 
-from protocols.core import Received, Send
-from protocols.ids import PeerID
-from protocols.verification.audit import Audit
-from protocols.verification.events import Check, Checked, ForgetPlace, Found, MeanAgreed
-from protocols.verification.messages import Reveal, Verdict
+from murmura.protocols.core import Received, Send
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.audit import Audit
+from murmura.protocols.verification.events import Check, Checked, ForgetPlace, Found, MeanAgreed
+from murmura.protocols.verification.messages import Reveal, Verdict
 from tests.sim.engine.peer import SimPeer
 from tests.sim.verification.exchange import RUN, Exchange, SimSigner, verify
 from tests.sim.verification.liar import babble, contradiction_of

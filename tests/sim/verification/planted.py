@@ -5,12 +5,12 @@ from __future__ import annotations
 import dataclasses
 from typing import Any, Final
 
-from protocols.core import Blame
-from protocols.verification import audit
-from protocols.verification.audit import Audit
-from protocols.verification.drawing import draw_pairs
-from protocols.verification.events import Check, Found
-from protocols.verification.evidence import Judgement
+from murmura.protocols.core import Blame
+from murmura.protocols.verification import audit
+from murmura.protocols.verification.audit import Audit
+from murmura.protocols.verification.drawing import draw_pairs
+from murmura.protocols.verification.events import Check, Found
+from murmura.protocols.verification.evidence import Judgement
 from tests.sim.engine.subject import Planted
 from tests.sim.verification.checkers import (
     Bounded,

@@ -6,8 +6,8 @@ import random
 from collections.abc import Sequence
 from typing import Final
 
-from protocols.ids import PeerID
-from protocols.verification.evidence import Evidence, encode_evidence, examine_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.evidence import Evidence, encode_evidence, examine_untrusted
 from tests.sim.engine.checker import Checker
 from tests.sim.engine.faults import source
 from tests.sim.engine.world import World

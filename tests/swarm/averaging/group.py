@@ -12,15 +12,15 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.averaging.settings import AveragingSpec
-from protocols.frames import Limits
-from protocols.ids import PeerID, RunID
-from protocols.replies import Hello
-from swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
-from swarm.averaging.notary import Notary
-from swarm.calls import Caller, Guard, Rates
-from swarm.calls.endpoints import Endpoints
-from swarm.hosting.compute import ComputeThread
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.replies import Hello
+from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.averaging.notary import Notary
+from murmura.swarm.calls import Caller, Guard, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.hosting.compute import ComputeThread
 from tests.fakes.host import MemoryHost, MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

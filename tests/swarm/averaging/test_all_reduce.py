@@ -13,8 +13,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from torch import Tensor
 
-from protocols.averaging.calls import ChunkCall, MeanCall, decode_call_untrusted, encode_call
-from protocols.averaging.messages import (
+from murmura.protocols.averaging.calls import (
+    ChunkCall,
+    MeanCall,
+    decode_call_untrusted,
+    encode_call,
+)
+from murmura.protocols.averaging.messages import (
     Begin,
     Form,
     Have,
@@ -23,14 +28,14 @@ from protocols.averaging.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.ids import PeerID
-from swarm.averaging.all_reduce import Averaged, NotFiniteError, RoundAbortedError
-from swarm.averaging.codecs import Codec
-from swarm.averaging.exchange import AVERAGING_SERVICE, layout_of
-from swarm.calls import Answer, CallError, Incoming, Refusal, WireTensor
-from swarm.calls.endpoints import Endpoint
-from swarm.tensors.wire import from_wire, to_wire
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.all_reduce import Averaged, NotFiniteError, RoundAbortedError
+from murmura.swarm.averaging.codecs import Codec
+from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, layout_of
+from murmura.swarm.calls import Answer, CallError, Incoming, Refusal, WireTensor
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.tensors.wire import from_wire, to_wire
 from tests.fakes.signer import SeededSigner
 from tests.swarm.averaging.group import LIMITS, SPEC, Group, Node, done, play, vectors_for
 

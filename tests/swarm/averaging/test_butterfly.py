@@ -7,8 +7,14 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import LocalProtocolError
-from swarm.averaging.butterfly import clip_scale, part_hash, part_slices, reduce_part, squared_norm
+from murmura.protocols.errors import LocalProtocolError
+from murmura.swarm.averaging.butterfly import (
+    clip_scale,
+    part_hash,
+    part_slices,
+    reduce_part,
+    squared_norm,
+)
 
 
 @given(elements=st.integers(0, 1000), members=st.integers(1, 40))

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import Tensor
 
-from swarm.averaging.clipping import clipped_mean
+from murmura.swarm.averaging.clipping import clipped_mean
 
 
 def clipped(vectors: list[Tensor], weights: list[float] | None = None) -> Tensor:

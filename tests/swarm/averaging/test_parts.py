@@ -7,8 +7,8 @@ import itertools
 import pytest
 import torch
 
-from swarm.averaging.codecs import BLOCK, CODECS, decode_untrusted
-from swarm.averaging.parts import chunk_spans, part_spans
+from murmura.swarm.averaging.codecs import BLOCK, CODECS, decode_untrusted
+from murmura.swarm.averaging.parts import chunk_spans, part_spans
 
 
 @pytest.mark.parametrize("bandwidths", [[1.0, 1.0, 1.0], [0.0, 5.0, 9.0], [1.0, 9.0]])

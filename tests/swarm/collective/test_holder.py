@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import torch
 
-from protocols.collective.fragments import Schedule
-from protocols.collective.settings import CollectiveSpec
-from swarm.collective.holder import Holder
-from swarm.learner.learner import Learner
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.collective.holder import Holder
+from murmura.swarm.learner.learner import Learner
 from tests.swarm.collective.test_peer import RUN, TASK
 
 SPEC = RUN.settings(CollectiveSpec)

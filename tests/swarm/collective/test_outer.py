@@ -7,11 +7,11 @@ import math
 import pytest
 import torch
 
-from protocols.collective.fragments import cut
-from protocols.collective.settings import CollectiveSpec
-from swarm.collective.outer import Fragments, Outer
-from swarm.hosting.errors import NonFiniteError
-from swarm.hosting.flat import FlatLayout
+from murmura.protocols.collective.fragments import cut
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.flat import FlatLayout
 
 SHAPES = {"embedding.weight": (5, 3), **{f"layers.{i}.weight": (4, 3) for i in range(3)}, "bias": (2,)}  # fmt: skip
 LAYOUT = FlatLayout(SHAPES)

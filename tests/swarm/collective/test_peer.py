@@ -14,27 +14,27 @@ import torch
 import trio
 from torch import Tensor
 
-from node.host.identity import verify_signature
-from protocols.averaging.settings import AveragingSpec
-from protocols.collective.messages import RoundBegins, StatusWanted, encode_message
-from protocols.collective.rounds import FIRST_LINE
-from protocols.collective.settings import CollectiveSpec
-from protocols.frames import Limits
-from protocols.ids import PeerID
-from protocols.replies import Hello
-from protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
-from protocols.schema import encode
-from protocols.state_calls import STATE_SERVICE, StateCall
-from swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
-from swarm.calls import Caller, CallError, Guard, Rates
-from swarm.calls.endpoints import Endpoints
-from swarm.collective.holder import History, Holder
-from swarm.collective.peer import COLLECTIVE_SERVICE, CollectiveHooks, CollectivePeer
-from swarm.learner.learner import Learner, TrainedBatch
-from swarm.learner.task import Evaluation, open_task
-from swarm.mode import RunContext
-from swarm.mode_info import NodeOptions
-from swarm.resources import open_resources
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.collective.messages import RoundBegins, StatusWanted, encode_message
+from murmura.protocols.collective.rounds import FIRST_LINE
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall
+from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.calls import Caller, CallError, Guard, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectiveHooks, CollectivePeer
+from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.task import Evaluation, open_task
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.resources import open_resources
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

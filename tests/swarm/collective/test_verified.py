@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import torch
 
-from protocols.ids import PeerID
-from swarm.collective.verified import VerifiedHolder
-from swarm.learner.learner import Learner
+from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.verified import VerifiedHolder
+from murmura.swarm.learner.learner import Learner
 from tests.attacks.swarm import RUN, SPEC, TASK, Swarm, play
 from tests.fakes.signer import SeededSigner
 

@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.run import TurnsSpec
-from swarm.data.chats import ANSWER, ANSWER_END, conversation_in, marked_text, question_in
-from swarm.data.documents import Documents, read_documents
-from swarm.data.errors import DataError
+from murmura.protocols.run import TurnsSpec
+from murmura.swarm.data.chats import ANSWER, ANSWER_END, conversation_in, marked_text, question_in
+from murmura.swarm.data.documents import Documents, read_documents
+from murmura.swarm.data.errors import DataError
 
 TURNS = TurnsSpec(
     opening="<u>", before_system="<s>", after_system="</s><u>", answer="</u><a>", end="</a>", question="<u>"
@@ -112,7 +112,7 @@ def test_any_row_gives_questions_and_answers_in_turn_or_nothing(row: Any) -> Non
 
 @given(st.lists(st.text(max_size=30), min_size=1, max_size=4), st.integers(1, 64))
 def test_a_json_list_is_read_whatever_the_blocks_are(answers: list[str], block: int) -> None:
-    from swarm.data.tables import Lines, json_rows
+    from murmura.swarm.data.tables import Lines, json_rows
 
     class Slow(io.StringIO):
         def read(self, size: int | None = -1) -> str:

@@ -14,12 +14,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from protocols.run import DocumentsSpec
-from swarm.data import tables
-from swarm.data.documents import Documents, read_documents
-from swarm.data.errors import DataError
-from swarm.data.places import is_within
-from swarm.data.text import DataMismatchError, read_run_text
+from murmura.protocols.run import DocumentsSpec
+from murmura.swarm.data import tables
+from murmura.swarm.data.documents import Documents, read_documents
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.places import is_within
+from murmura.swarm.data.text import DataMismatchError, read_run_text
 from tests.swarm.data.samples import docx, pdf
 
 MB = 1 << 20

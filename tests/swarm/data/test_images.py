@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from swarm.data import images as images_module
-from swarm.data.digits import read_digits
-from swarm.data.errors import DataError
-from swarm.data.images import hash_of, read_images
-from swarm.data.samples import standardised
+from murmura.swarm.data import images as images_module
+from murmura.swarm.data.digits import read_digits
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.images import hash_of, read_images
+from murmura.swarm.data.samples import standardised
 
 X = np.arange(6 * 4 * 5, dtype=np.uint8).reshape(6, 4, 5)
 Y = np.array([0, 1, 2, 0, 1, 2])

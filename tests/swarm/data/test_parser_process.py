@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from swarm.data import parser_process, parsers
-from swarm.data.documents import read_documents
-from swarm.data.errors import UnreadableError
-from swarm.data.parser_process import Parser, _refuse
+from murmura.swarm.data import parser_process, parsers
+from murmura.swarm.data.documents import read_documents
+from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.parser_process import Parser, _refuse
 from tests.swarm.data.samples import docx
 
 pytestmark = pytest.mark.process

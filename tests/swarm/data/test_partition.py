@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.data.errors import DataError
-from swarm.data.partition import Kind, held_out_split, partition
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.partition import Kind, held_out_split, partition
 
 LABELS = [random.Random(index).randrange(10) for index in range(1000)]
 

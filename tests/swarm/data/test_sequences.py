@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from protocols.run import TextSpec
-from swarm.data.errors import DataError
-from swarm.data.sequences import Dataset
-from swarm.data.text import DataMismatchError, read_run_text, read_text
-from swarm.pipeline.data import dataset_of, load_dataset
+from murmura.protocols.run import TextSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.data.text import DataMismatchError, read_run_text, read_text
+from murmura.swarm.pipeline.data import dataset_of, load_dataset
 from tests.swarm.tiny import tiny_dataset, tiny_run, tiny_text
 
 MB = 1024 * 1024

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.data.errors import DataError
-from swarm.data.text import is_within, read_text
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.text import is_within, read_text
 
 MB = 1 << 20
 

@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError
-from protocols.gossip.settings import GossipSpec
-from swarm.gossip.arithmetic import (
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.swarm.gossip.arithmetic import (
     Averaging,
     average_,
     clip_weights,
@@ -20,7 +20,7 @@ from swarm.gossip.arithmetic import (
     scale_of,
     target_variances,
 )
-from swarm.gossip.table import Table
+from murmura.swarm.gossip.table import Table
 
 TABLE = Table.of_shapes([("a.weight", (40, 50)), ("a.bias", (40,)), ("b.weight", (300, 300))])
 PLAIN = GossipSpec(clip=False, correct=False)

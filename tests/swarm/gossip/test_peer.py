@@ -14,9 +14,9 @@ import torch
 import trio
 from torch import Tensor
 
-from node.host.identity import verify_signature
-from protocols.frames import Limits
-from protocols.gossip.messages import (
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.frames import Limits
+from murmura.protocols.gossip.messages import (
     Leaving,
     ModelOffer,
     OfferWanted,
@@ -26,20 +26,20 @@ from protocols.gossip.messages import (
     encode_message,
     signed_bytes,
 )
-from protocols.gossip.settings import GossipSpec
-from protocols.ids import PeerID
-from protocols.replies import Hello
-from protocols.run import DigitsSpec, MlpSpec, RunSpec, SgdSpec, TrainingSpec
-from swarm.calls import Caller, CallError, Guard, Rates, StreamClosedError
-from swarm.calls.endpoints import Endpoints
-from swarm.gossip.models import Models
-from swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
-from swarm.learner.learner import Learner
-from swarm.learner.task import open_task
-from swarm.mode import RunContext
-from swarm.mode_info import NodeOptions
-from swarm.resources import open_resources
-from swarm.tensors.wire import to_wire
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import DigitsSpec, MlpSpec, RunSpec, SgdSpec, TrainingSpec
+from murmura.swarm.calls import Caller, CallError, Guard, Rates, StreamClosedError
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.gossip.models import Models
+from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.resources import open_resources
+from murmura.swarm.tensors.wire import to_wire
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

@@ -15,9 +15,9 @@ import torch
 import trio
 from torch import Tensor
 
-from node.host.identity import verify_signature
-from protocols.gossip.settings import GossipSpec
-from protocols.run import (
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.run import (
     AdamWSpec,
     DigitsSpec,
     MlpSpec,
@@ -26,21 +26,21 @@ from protocols.run import (
     TrainingSpec,
     start_digest,
 )
-from swarm.calls import Guard, Rates
-from swarm.calls.endpoints import Endpoints
-from swarm.gossip.info import MODEL
-from swarm.gossip.mode import GossipMode
-from swarm.gossip.start import check_start
-from swarm.learner.learner import Learner
-from swarm.learner.task import open_task
-from swarm.mode import RunContext
-from swarm.mode_info import NodeOptions
-from swarm.resources import Resources, open_resources
-from swarm.state.checkpoint import FOLDER, scan
-from swarm.state.checkpoint_tensors import write_checkpoint
-from swarm.state.initial import StartMisfitError
-from swarm.state.part import PartFacts
-from swarm.state.start import checkpoints_for, whole_starts
+from murmura.swarm.calls import Guard, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.gossip.info import MODEL
+from murmura.swarm.gossip.mode import GossipMode
+from murmura.swarm.gossip.start import check_start
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.resources import Resources, open_resources
+from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.state.initial import StartMisfitError
+from murmura.swarm.state.part import PartFacts
+from murmura.swarm.state.start import checkpoints_for, whole_starts
 from tests.fakes.directory import MemoryDht
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.keeper import NothingKept

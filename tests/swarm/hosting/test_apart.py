@@ -6,8 +6,8 @@ import copy
 
 import torch
 
-from protocols.run import AdamWSpec
-from swarm.hosting.module import HostedModule
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.module import HostedModule
 
 
 def trained(hosted: HostedModule) -> torch.Tensor:

@@ -3,7 +3,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.hosting.batching import BatchQueue, Task
+from murmura.swarm.hosting.batching import BatchQueue, Task
 
 
 def queue_of(*tasks: Task, size_max: int = 4) -> BatchQueue[Task]:

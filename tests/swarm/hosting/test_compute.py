@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import BusyError, ClosedError
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import BusyError, ClosedError
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio

@@ -7,10 +7,10 @@ import pytest
 import torch
 from torch import Tensor
 
-from protocols.run import AdamWSpec, SgdSpec
-from swarm.hosting.errors import NonFiniteError
-from swarm.hosting.module import HostedModule
-from swarm.hosting.optimizers import FlatAdamW, FlatSgd, TorchOptimizer
+from murmura.protocols.run import AdamWSpec, SgdSpec
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.optimizers import FlatAdamW, FlatSgd, TorchOptimizer
 
 ELEMENTS = 300_001  # enough that torch gives several threads a share each, and not an even one
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 import torch
 
-from protocols.run import AdamWSpec
-from swarm.hosting.errors import NonFiniteError
-from swarm.hosting.module import HostedModule
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.module import HostedModule
 
 
 @pytest.mark.parametrize("rate", [1e38, 1e300])

@@ -9,17 +9,17 @@ from pathlib import Path
 import pytest
 import torch
 
-from protocols.run import HuggingFaceSpec, OptimizerSpec
-from protocols.run.model import LoraSpec
-from swarm.data.errors import DataError
-from swarm.huggingface.adapters import ADAPTER_CONFIG
-from swarm.huggingface.network import build_whole
-from swarm.huggingface.opening import describe
-from swarm.huggingface.saving import save_folder
-from swarm.huggingface.text_model import open_folder
-from swarm.learner.learner import Learner
-from swarm.learner.task import open_task
-from swarm.models.registry import build_stage
+from murmura.protocols.run import HuggingFaceSpec, OptimizerSpec
+from murmura.protocols.run.model import LoraSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
+from murmura.swarm.huggingface.network import build_whole
+from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.huggingface.saving import save_folder
+from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.models.registry import build_stage
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 from tests.swarm.huggingface.test_network import TOKENS, run_with, spec_of
 

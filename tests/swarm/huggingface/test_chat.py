@@ -10,15 +10,15 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from node.cli.commands.new import run_file_for
-from node.run.file import read_run_file
-from protocols.run import ChatsSpec, RunSpec
-from swarm.data.chats import ANSWER, ANSWER_END, conversation_in, marked_text
-from swarm.huggingface.chat import template_of, turns_of
-from swarm.huggingface.text_model import open_folder
-from swarm.learner.saving import save_model
-from swarm.learner.task import TextTask, open_task
-from swarm.pipeline.data import load_dataset
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.run.file import read_run_file
+from murmura.protocols.run import ChatsSpec, RunSpec
+from murmura.swarm.data.chats import ANSWER, ANSWER_END, conversation_in, marked_text
+from murmura.swarm.huggingface.chat import template_of, turns_of
+from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.learner.saving import save_model
+from murmura.swarm.learner.task import TextTask, open_task
+from murmura.swarm.pipeline.data import load_dataset
 from tests.swarm.huggingface.folders import make_folder, transformers
 
 CHATML = (

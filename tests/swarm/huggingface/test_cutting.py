@@ -11,13 +11,13 @@ import pytest
 import torch
 from safetensors.torch import load_file, save_file
 
-from protocols.run import HuggingFaceSpec
-from swarm.data.errors import DataError
-from swarm.huggingface import cutting
-from swarm.huggingface.cutting import check_cut
-from swarm.huggingface.opening import describe
-from swarm.models.cut import cut_for, cut_of
-from swarm.models.registry import build_stage
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface import cutting
+from murmura.swarm.huggingface.cutting import check_cut
+from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.models.cut import cut_for, cut_of
+from murmura.swarm.models.registry import build_stage
 from tests.swarm.huggingface.folders import SIZES, VOCABULARY, make_folder, transformers
 
 ARCHITECTURES = [

@@ -8,18 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from swarm.data.errors import DataError
-from swarm.huggingface.extra import needs_extra
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.extra import needs_extra
 from tests.swarm.huggingface.folders import make_folder
 
 AT_ONCE = """
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from swarm.huggingface.config import open_config
-from swarm.huggingface.cutting import build_cut
-from swarm.huggingface.network import count_parameters
-from swarm.models.cut import cut_of
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.cutting import build_cut
+from murmura.swarm.huggingface.network import count_parameters
+from murmura.swarm.models.cut import cut_of
 
 sys.setswitchinterval(1e-5)
 folder = Path(sys.argv[1])

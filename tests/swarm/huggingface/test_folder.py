@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from protocols.errors import RemoteProtocolError
-from protocols.run.files import NamedFile, digest_of, list_of, list_untrusted
-from swarm.data.errors import DataError
-from swarm.huggingface.folder import check_files, end_of_text, files_in
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run.files import NamedFile, digest_of, list_of, list_untrusted
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.folder import check_files, end_of_text, files_in
 
 
 def folder_with(path: Path, **files: str) -> Path:

@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 import torch
 
-from swarm.data.errors import DataError
-from swarm.huggingface.folder import GGUF_SUFFIX
-from swarm.huggingface.gguf import unpack_gguf
-from swarm.huggingface.network import build_whole
-from swarm.huggingface.opening import describe
-from swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.folder import GGUF_SUFFIX
+from murmura.swarm.huggingface.gguf import unpack_gguf
+from murmura.swarm.huggingface.network import build_whole
+from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.huggingface.tokens import open_tokenizer
 from tests.swarm.huggingface.folders import LETTER, SIZES, make_folder
 from tests.swarm.huggingface.test_network import TOKENS
 

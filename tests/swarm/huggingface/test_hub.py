@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from swarm.data.errors import DataError
-from swarm.huggingface.hub import download, is_hub_name, name_of
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.hub import download, is_hub_name, name_of
 
 hub = pytest.importorskip("huggingface_hub")
 

@@ -10,16 +10,16 @@ from typing import Any
 import pytest
 import torch
 
-from protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
-from protocols.run.spec import run_from_plain
-from swarm.data.errors import DataError
-from swarm.huggingface.config import open_config
-from swarm.huggingface.network import build_whole
-from swarm.huggingface.opening import describe, open_tokens
-from swarm.huggingface.saving import save_folder
-from swarm.huggingface.text_model import open_folder
-from swarm.learner.learner import Learner
-from swarm.learner.task import TextTask, open_task
+from murmura.protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
+from murmura.protocols.run.spec import run_from_plain
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.network import build_whole
+from murmura.swarm.huggingface.opening import describe, open_tokens
+from murmura.swarm.huggingface.saving import save_folder
+from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import TextTask, open_task
 from tests.swarm.huggingface.folders import VOCABULARY, make_folder, transformers, write_letters
 from tests.swarm.huggingface.test_tokens import documents
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from protocols.run import DocumentsSpec, TextSpec
-from swarm.data.documents import read_documents
-from swarm.data.errors import DataError
-from swarm.data.text import read_text
-from swarm.huggingface.tokens import open_tokenizer, run_tokens
+from murmura.protocols.run import DocumentsSpec, TextSpec
+from murmura.swarm.data.documents import read_documents
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.text import read_text
+from murmura.swarm.huggingface.tokens import open_tokenizer, run_tokens
 from tests.swarm.huggingface.folders import LETTER, VOCABULARY, make_folder, write_letters
 
 

@@ -6,8 +6,14 @@ import pytest
 import torch
 from torch import nn
 
-from protocols.run import ScriptModelSpec
-from swarm.learner.identity import attached_spec, difference, folded, trained_and_frozen, unfolded
+from murmura.protocols.run import ScriptModelSpec
+from murmura.swarm.learner.identity import (
+    attached_spec,
+    difference,
+    folded,
+    trained_and_frozen,
+    unfolded,
+)
 
 
 class Net(nn.Module):

@@ -9,11 +9,11 @@ import pytest
 import torch
 from torch import Tensor, nn
 
-from protocols.run import RunSpec, run_from_plain
-from swarm.hosting.device import find_device
-from swarm.hosting.errors import DeviceError
-from swarm.learner.learner import Learner
-from swarm.learner.task import Batch, Task, TextTask, open_task
+from murmura.protocols.run import RunSpec, run_from_plain
+from murmura.swarm.hosting.device import find_device
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Batch, Task, TextTask, open_task
 
 PLAIN: dict[str, Any] = {
     "name": "digits",

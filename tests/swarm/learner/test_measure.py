@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from protocols.run import run_from_plain
-from swarm.learner import measure as module
-from swarm.learner.task import open_task
+from murmura.protocols.run import run_from_plain
+from murmura.swarm.learner import measure as module
+from murmura.swarm.learner.task import open_task
 from tests.swarm.learner.test_learner import PLAIN
 
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from protocols.run import ByteTransformerSpec, run_from_plain
-from swarm.data.documents import read_documents
-from swarm.learner import sample
-from swarm.learner.learner import Learner
-from swarm.learner.sample import Sample, beginning, write_sample
-from swarm.learner.task import open_task
+from murmura.protocols.run import ByteTransformerSpec, run_from_plain
+from murmura.swarm.data.documents import read_documents
+from murmura.swarm.learner import sample
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.sample import Sample, beginning, write_sample
+from murmura.swarm.learner.task import open_task
 
 LETTER = "Dear friend, the geese fly south again. Yours, Ann\n"
 

@@ -8,8 +8,8 @@ import pytest
 import torch
 from torch import nn
 
-from swarm.hosting.torch_state import closure_problem
-from swarm.learner.script import ScriptLearner
+from murmura.swarm.hosting.torch_state import closure_problem
+from murmura.swarm.learner.script import ScriptLearner
 
 KINDS = sorted(
     (

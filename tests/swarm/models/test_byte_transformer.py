@@ -7,11 +7,11 @@ import pytest
 import torch
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError
-from protocols.run import ByteTransformerSpec, InstalledModelSpec, LinkSpec
-from swarm.models import byte_transformer, registry
-from swarm.models.cut import cut_of
-from swarm.models.registry import UnknownModelError, build_stage
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.run import ByteTransformerSpec, InstalledModelSpec, LinkSpec
+from murmura.swarm.models import byte_transformer, registry
+from murmura.swarm.models.cut import cut_of
+from murmura.swarm.models.registry import UnknownModelError, build_stage
 
 SPEC = ByteTransformerSpec(layers=3, width=16, heads=2, context=16)
 LINKED = dataclasses.replace(SPEC, width=32, link=LinkSpec(width=16, stages=3))

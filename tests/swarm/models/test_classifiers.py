@@ -3,11 +3,11 @@
 import pytest
 import torch
 
-from protocols.ids import PeerID
-from protocols.run import ByteTransformerSpec, ConvnetSpec, InstalledModelSpec, MlpSpec
-from protocols.run.model import ModelSpec
-from swarm.models.classifier import SampleShape, peer_seed
-from swarm.models.registry import UnknownModelError, build_whole
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import ByteTransformerSpec, ConvnetSpec, InstalledModelSpec, MlpSpec
+from murmura.protocols.run.model import ModelSpec
+from murmura.swarm.models.classifier import SampleShape, peer_seed
+from murmura.swarm.models.registry import UnknownModelError, build_whole
 
 SHAPE = SampleShape(channels=3, height=9, width=7, classes=5)
 SPECS: list[ModelSpec] = [

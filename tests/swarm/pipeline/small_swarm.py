@@ -17,20 +17,26 @@ import torch
 import trio
 from torch import Tensor
 
-from node.host.identity import verify_signature
-from protocols.ids import PeerID
-from protocols.pipeline.messages import Message, decode_message_untrusted
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.view import Record, unpack_ids
-from protocols.run import DeadlineSpec, RunSpec
-from swarm.calls import Answer, Guard, Incoming, Rates
-from swarm.calls.endpoints import Endpoints
-from swarm.pipeline.hooks import PeerHooks
-from swarm.pipeline.peer import PipelinePeer
-from swarm.pipeline.reference import parameter_difference, train_reference
-from swarm.pipeline.services import JOINED_MICROBATCHES, PeerOptions, limits_of, open_peer, wire_of
-from swarm.resources import Resources, open_resources
-from swarm.state.initial import InitialState
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Message, decode_message_untrusted
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import Record, unpack_ids
+from murmura.protocols.run import DeadlineSpec, RunSpec
+from murmura.swarm.calls import Answer, Guard, Incoming, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.pipeline.hooks import PeerHooks
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.reference import parameter_difference, train_reference
+from murmura.swarm.pipeline.services import (
+    JOINED_MICROBATCHES,
+    PeerOptions,
+    limits_of,
+    open_peer,
+    wire_of,
+)
+from murmura.swarm.resources import Resources, open_resources
+from murmura.swarm.state.initial import InitialState
 from tests.fakes.host import MemoryHost, MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

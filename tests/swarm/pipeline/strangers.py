@@ -12,18 +12,18 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.handshake import protocol_of
-from protocols.ids import PeerID, RunID
-from protocols.pipeline.calls import WorkCall
-from protocols.pipeline.grants import Grant, statement
-from protocols.pipeline.leases import first_generation
-from protocols.pipeline.messages import Message, encode_message
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.view import pack_ids
-from protocols.replies import ErrorCode, Hello
-from protocols.schema import encode
-from swarm.calls import Answer, Caller, CallError
-from swarm.tensors.wire import to_wire
+from murmura.protocols.handshake import protocol_of
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.pipeline.calls import WorkCall
+from murmura.protocols.pipeline.grants import Grant, statement
+from murmura.protocols.pipeline.leases import first_generation
+from murmura.protocols.pipeline.messages import Message, encode_message
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import pack_ids
+from murmura.protocols.replies import ErrorCode, Hello
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Caller, CallError
+from murmura.swarm.tensors.wire import to_wire
 from tests.fakes.signer import SeededSigner
 from tests.swarm.pipeline.small_swarm import SmallSwarm, SwarmNode, open_swarm, small_run
 from tests.swarm.tiny import tensors_of, tiny_dataset

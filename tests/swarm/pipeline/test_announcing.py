@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from protocols.pipeline.messages import Announcement, encode_announcement
-from protocols.records import run_key
-from swarm.pipeline.announcing import ANNOUNCEMENTS_TOPIC
+from murmura.protocols.pipeline.messages import Announcement, encode_announcement
+from murmura.protocols.records import run_key
+from murmura.swarm.pipeline.announcing import ANNOUNCEMENTS_TOPIC
 from tests.fakes.signer import SeededSigner
 from tests.swarm.pipeline.small_swarm import SmallSwarm, open_swarm, small_run
 

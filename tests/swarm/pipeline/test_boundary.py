@@ -9,14 +9,14 @@ import pytest
 import torch
 import trio
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import TensorSpec
-from protocols.run import RunSpec
-from swarm.calls import WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.pipeline.boundary import Boundary
-from swarm.pipeline.shapes import as_sent, input_spec, output_spec
-from swarm.tensors.wire import to_wire
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.boundary import Boundary
+from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
+from murmura.swarm.tensors.wire import to_wire
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio

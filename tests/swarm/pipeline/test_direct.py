@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 import trio
 
-from protocols.run import RunSpec
+from murmura.protocols.run import RunSpec
 from tests.swarm.pipeline.small_swarm import SmallSwarm, call_of, open_swarm, small_run
 
 pytestmark = pytest.mark.trio

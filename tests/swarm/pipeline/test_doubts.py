@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from protocols.handshake import protocol_of
-from protocols.ids import PeerID
-from protocols.pipeline.messages import LEDGER_SERVICE
-from protocols.ports import Stream
-from swarm.pipeline.doubts import Doubts
+from murmura.protocols.handshake import protocol_of
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import LEDGER_SERVICE
+from murmura.protocols.ports import Stream
+from murmura.swarm.pipeline.doubts import Doubts
 from tests.swarm.calling import HELLO, Pair, echo, run, two_nodes
 
 pytestmark = pytest.mark.trio

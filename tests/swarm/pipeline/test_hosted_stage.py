@@ -4,13 +4,13 @@ import pytest
 import torch
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.averaging.butterfly import clip_scale, reduce_part, squared_norm
-from swarm.hosting.errors import NonFiniteError
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.reference import parameter_difference, train_reference
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.averaging.butterfly import clip_scale, reduce_part, squared_norm
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 

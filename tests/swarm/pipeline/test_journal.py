@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import Member, Record
-from swarm.pipeline.journal import Journal, read_journal
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Member, Record
+from murmura.swarm.pipeline.journal import Journal, read_journal
 
 PEER = PeerID(b"\x00\x24\x08\x01\x12\x20" + bytes(32))
 

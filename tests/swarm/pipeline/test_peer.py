@@ -12,11 +12,11 @@ import trio.testing
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from protocols.core import PeerDown
-from protocols.ids import PeerID
-from protocols.pipeline.calls import PartCall
-from protocols.pipeline.events import Admitted, DiscardGradient, StateLoaded
-from protocols.pipeline.messages import (
+from murmura.protocols.core import PeerDown
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import PartCall
+from murmura.protocols.pipeline.events import Admitted, DiscardGradient, StateLoaded
+from murmura.protocols.pipeline.messages import (
     Accept,
     Heartbeat,
     Lease,
@@ -27,11 +27,11 @@ from protocols.pipeline.messages import (
     Reduced,
     TallyReport,
 )
-from protocols.pipeline.view import Ballot, Member, MemberTally, Record, pack_ids
-from protocols.schema import encode
-from protocols.state_calls import StateCall
-from swarm.calls import CallError
-from swarm.pipeline.stage_state import StageState
+from murmura.protocols.pipeline.view import Ballot, Member, MemberTally, Record, pack_ids
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import StateCall
+from murmura.swarm.calls import CallError
+from murmura.swarm.pipeline.stage_state import StageState
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.pipeline.strangers import STRANGER_ID, Stranger, stranger_at
 

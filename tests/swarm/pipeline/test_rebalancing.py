@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 import trio
 
-from swarm.pipeline.pace import Pace
+from murmura.swarm.pipeline.pace import Pace
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 import torch
 
-from swarm.pipeline.reference import parameter_difference, train_reference
+from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from tests.swarm.tiny import tiny_dataset, tiny_run
 
 

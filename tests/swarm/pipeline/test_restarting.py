@@ -11,15 +11,15 @@ from typing import Any
 import msgpack
 import trio
 
-from protocols.ids import PeerID, RunID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.restart_events import Disk
-from protocols.pipeline.restart_messages import Offer
-from protocols.pipeline.view import Ballot, Member, Record, StageCommit
-from protocols.schema import encode
-from swarm.pipeline.journal import Journal
-from swarm.pipeline.restarting import FromDisk, Restarting, read_disk
-from swarm.pipeline.vote_file import VOTE, Kept, read_vote, write_vote
+from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.restart_events import Disk
+from murmura.protocols.pipeline.restart_messages import Offer
+from murmura.protocols.pipeline.view import Ballot, Member, Record, StageCommit
+from murmura.protocols.schema import encode
+from murmura.swarm.pipeline.journal import Journal
+from murmura.swarm.pipeline.restarting import FromDisk, Restarting, read_disk
+from murmura.swarm.pipeline.vote_file import VOTE, Kept, read_vote, write_vote
 from tests.patience import PATIENCE_S
 from tests.protocols.pipeline.swarm import peer_ids
 

@@ -9,18 +9,18 @@ import pytest
 import trio
 import trio.testing
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.lost_majority import LOST_SILENCES
-from protocols.pipeline.restart_messages import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.lost_majority import LOST_SILENCES
+from murmura.protocols.pipeline.restart_messages import (
     Back,
     GoBack,
     Offer,
     Running,
     decode_restart_untrusted,
 )
-from protocols.pipeline.view import Member, Record
-from swarm.pipeline.rollback import Rollback
+from murmura.protocols.pipeline.view import Member, Record
+from murmura.swarm.pipeline.rollback import Rollback
 
 pytestmark = pytest.mark.trio
 

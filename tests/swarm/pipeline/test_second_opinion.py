@@ -12,15 +12,15 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.ids import PeerID
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.tally import Attempt
-from protocols.pipeline.trainer_events import AskStage
-from swarm.calls import CallTimeoutError, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.pipeline.handing import Parcel
-from swarm.pipeline.second_opinion import Answered, SecondOpinion
-from swarm.tensors.wire import to_wire
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.tally import Attempt
+from murmura.protocols.pipeline.trainer_events import AskStage
+from murmura.swarm.calls import CallTimeoutError, WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
+from murmura.swarm.tensors.wire import to_wire
 from tests.protocols.pipeline.swarm import peer_ids
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.tiny import tiny_run

@@ -11,11 +11,11 @@ import pytest
 import torch
 import trio
 
-from protocols.pipeline.calls import ClaimCall, SettleCall
-from protocols.pipeline.grants import Grant
-from protocols.pipeline.view import pack_ids
-from protocols.schema import encode
-from swarm.calls import CallError
+from murmura.protocols.pipeline.calls import ClaimCall, SettleCall
+from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.view import pack_ids
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CallError
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
 from tests.swarm.pipeline.small_swarm import small_run

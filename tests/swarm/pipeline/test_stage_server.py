@@ -8,10 +8,10 @@ import torch
 import trio
 import trio.testing
 
-from swarm.hosting.compute import ComputeThread
-from swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.stage_server import StageServer
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.stage_server import StageServer
 from tests.patience import PATIENCE_S
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 

@@ -12,18 +12,24 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.frames import TensorSpec
-from protocols.ids import RunID
-from protocols.run import ByteTransformerSpec, RunSpec, StartSpec, start_digest
-from swarm.averaging.butterfly import clip_scale
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.pipeline.parts import part_name, stage_specs
-from swarm.pipeline.start import check_start
-from swarm.state.checkpoint import FOLDER, Checkpoint, scan
-from swarm.state.checkpoint_tensors import write_checkpoint
-from swarm.state.initial import InitialState, StartMisfitError, find_list
-from swarm.state.part import PartFacts
-from swarm.state.start import StartMissingError, checkpoints_for, files_of, whole_here, whole_starts
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import ByteTransformerSpec, RunSpec, StartSpec, start_digest
+from murmura.swarm.averaging.butterfly import clip_scale
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.parts import part_name, stage_specs
+from murmura.swarm.pipeline.start import check_start
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, scan
+from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.state.initial import InitialState, StartMisfitError, find_list
+from murmura.swarm.state.part import PartFacts
+from murmura.swarm.state.start import (
+    StartMissingError,
+    checkpoints_for,
+    files_of,
+    whole_here,
+    whole_starts,
+)
 from tests.patience import PATIENCE_S
 from tests.swarm.tiny import tiny_run
 

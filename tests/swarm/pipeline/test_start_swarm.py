@@ -8,7 +8,7 @@ from pathlib import Path
 import torch
 import trio
 
-from protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.settings import pipeline_of
 from tests.fakes.host import MemoryNetwork
 from tests.swarm.pipeline.small_swarm import SmallSwarm, small_run
 from tests.swarm.pipeline.test_start import new_run, old_run, trained, write_old

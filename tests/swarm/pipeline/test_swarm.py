@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 import trio
 
-from protocols.pipeline.messages import Accept, Accepted, Records, Reduce
-from protocols.run import AdamWSpec, RunSpec
-from protocols.state_calls import StateCall
-from swarm.pipeline.export import export_run
-from swarm.pipeline.reference import parameter_difference
-from swarm.state.export import load_model
-from swarm.state.snapshot import Snapshot
+from murmura.protocols.pipeline.messages import Accept, Accepted, Records, Reduce
+from murmura.protocols.run import AdamWSpec, RunSpec
+from murmura.protocols.state_calls import StateCall
+from murmura.swarm.pipeline.export import export_run
+from murmura.swarm.pipeline.reference import parameter_difference
+from murmura.swarm.state.export import load_model
+from murmura.swarm.state.snapshot import Snapshot
 from tests.swarm.pipeline.small_swarm import (
     Point,
     SmallSwarm,
@@ -369,7 +369,7 @@ def test_the_steps_of_a_fast_run_do_not_bury_what_matters(caplog: pytest.LogCapt
             await swarm.node()
             await swarm.finished()
 
-    with caplog.at_level("DEBUG", logger="swarm.pipeline.peer"):
+    with caplog.at_level("DEBUG", logger="murmura.swarm.pipeline.peer"):
         run(main)
     said = [r.levelname for r in caplog.records if r.getMessage().startswith("record learned")]
     assert len(said) > 40

@@ -7,11 +7,11 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from protocols.ids import RunID
-from protocols.pipeline.restart_events import Vote
-from protocols.pipeline.view import Ballot
-from swarm.pipeline.vote_file import Kept, read_vote, write_vote
-from swarm.state.sealed import FileRefusedError
+from murmura.protocols.ids import RunID
+from murmura.protocols.pipeline.restart_events import Vote
+from murmura.protocols.pipeline.view import Ballot
+from murmura.swarm.pipeline.vote_file import Kept, read_vote, write_vote
+from murmura.swarm.state.sealed import FileRefusedError
 from tests.protocols.pipeline.swarm import peer_ids
 
 RUN = RunID(b"a" * 32)

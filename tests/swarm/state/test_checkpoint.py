@@ -14,9 +14,9 @@ import torch
 from safetensors.torch import load_file
 from torch import Tensor
 
-from protocols.ids import RunID
-from swarm.state.cadence import BYTES_PER_S, Cadence, OwnCadence
-from swarm.state.checkpoint import (
+from murmura.protocols.ids import RunID
+from murmura.swarm.state.cadence import BYTES_PER_S, Cadence, OwnCadence
+from murmura.swarm.state.checkpoint import (
     Checkpoint,
     CheckpointRefusedError,
     expired,
@@ -24,9 +24,9 @@ from swarm.state.checkpoint import (
     scan,
     verify,
 )
-from swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
-from swarm.state.part import PartFacts
-from swarm.state.snapshot import expected_specs
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
+from murmura.swarm.state.part import PartFacts
+from murmura.swarm.state.snapshot import expected_specs
 from tests.swarm.tiny import tiny_run
 
 RUN = tiny_run(dtype="float32").run_id

@@ -7,9 +7,9 @@ import pytest
 import torch
 from safetensors.torch import save_file
 
-from protocols.run import ByteTransformerSpec
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.state.export import ExportError, export_model, load_model, sample
+from murmura.protocols.run import ByteTransformerSpec
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.state.export import ExportError, export_model, load_model, sample
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 RUN = tiny_run(dtype="float32")

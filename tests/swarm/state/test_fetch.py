@@ -9,10 +9,10 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from protocols.errors import LocalProtocolError
-from protocols.ids import PeerID
-from swarm.state.fetch import Arrival, ChunkRequest, FetchPlan
-from swarm.state.snapshot import Snapshot
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.ids import PeerID
+from murmura.swarm.state.fetch import Arrival, ChunkRequest, FetchPlan
+from murmura.swarm.state.snapshot import Snapshot
 
 A, B, C = (PeerID(bytes([0, 1, letter])) for letter in b"abc")
 SNAPSHOT = Snapshot.of(

@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from torch import Tensor
 
-from protocols.errors import LocalProtocolError, RemoteProtocolError
-from protocols.schema import encode
-from swarm.pipeline.hosted_stage import HostedStage
-from swarm.state.manifest import Manifest, manifest_untrusted
-from swarm.state.snapshot import Restore, Snapshot, expected_specs
+from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
+from murmura.protocols.schema import encode
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.state.manifest import Manifest, manifest_untrusted
+from murmura.swarm.state.snapshot import Restore, Snapshot, expected_specs
 from tests.swarm.tiny import tiny_run
 
 CHUNK_BYTES = 4096

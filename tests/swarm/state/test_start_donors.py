@@ -14,19 +14,19 @@ import torch
 import trio
 from torch import Tensor
 
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.replies import Hello
-from protocols.run import RunSpec
-from protocols.schema import decode, encode
-from protocols.state_calls import STATE_SERVICE, StateCall, StateReply
-from swarm.calls import Answer, Caller, Guard, Incoming, Service, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.state import chunks, initial
-from swarm.state.initial import InitialState
-from swarm.state.manifest import NamedSpec
-from swarm.state.snapshot import Snapshot
-from swarm.state.start_calls import START_SERVICE, StartFile, StartReply
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import decode, encode
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Service, WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state import chunks, initial
+from murmura.swarm.state.initial import InitialState
+from murmura.swarm.state.manifest import NamedSpec
+from murmura.swarm.state.snapshot import Snapshot
+from murmura.swarm.state.start_calls import START_SERVICE, StartFile, StartReply
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

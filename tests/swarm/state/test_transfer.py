@@ -9,16 +9,16 @@ import pytest
 import torch
 import trio
 
-from protocols.frames import TensorSpec
-from protocols.ids import PeerID
-from protocols.replies import Hello
-from protocols.schema import encode
-from protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
-from swarm.calls import Answer, Caller, Guard, Incoming, Refusal, Service, WireTensor
-from swarm.hosting.compute import ComputeThread
-from swarm.state import chunks
-from swarm.state.snapshot import Snapshot, expected_specs
-from swarm.state.transfer import Fetch, FetchedState, FetchError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
+from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Refusal, Service, WireTensor
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state import chunks
+from murmura.swarm.state.snapshot import Snapshot, expected_specs
+from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S

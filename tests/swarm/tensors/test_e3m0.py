@@ -9,9 +9,9 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from protocols.errors import RemoteProtocolError
-from swarm.hosting.errors import NonFiniteError
-from swarm.tensors.e3m0 import BLOCK, VALUE_MAX, byte_count, decode_untrusted, encode
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.tensors.e3m0 import BLOCK, VALUE_MAX, byte_count, decode_untrusted, encode
 
 SMALLEST = 2.0**-100
 """Numbers of the tests are no smaller: float32 loses bits below 2**-126."""

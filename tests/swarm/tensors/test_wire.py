@@ -3,10 +3,10 @@ from __future__ import annotations
 import pytest
 import torch
 
-from protocols.errors import RemoteProtocolError
-from protocols.frames import DTYPE_BYTES, TensorSpec
-from swarm.calls.messages import WireTensor
-from swarm.tensors.wire import from_wire, spec_of, tensor_untrusted, to_wire
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import DTYPE_BYTES, TensorSpec
+from murmura.swarm.calls.messages import WireTensor
+from murmura.swarm.tensors.wire import from_wire, spec_of, tensor_untrusted, to_wire
 
 SPEC = TensorSpec("float32", (2, 3))
 

@@ -11,18 +11,18 @@ import pytest
 import torch
 import trio
 
-from node.host.identity import verify_signature
-from protocols.averaging.events import StartExchange
-from protocols.averaging.messages import Member
-from protocols.ids import PeerID
-from swarm.averaging.exchange import Exchange, _hash
-from swarm.averaging.notary import NotCommittedError
-from swarm.calls import Caller
-from swarm.hosting.compute import ComputeThread
-from swarm.tensors.wire import to_wire
-from swarm.verification.kept import DOUBT, TOLERANCE, Kept
-from swarm.verification.signed import SignedPlaces
-from swarm.verification.verifier import Verifier
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.exchange import Exchange, _hash
+from murmura.swarm.averaging.notary import NotCommittedError
+from murmura.swarm.calls import Caller
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.verification.kept import DOUBT, TOLERANCE, Kept
+from murmura.swarm.verification.signed import SignedPlaces
+from murmura.swarm.verification.verifier import Verifier
 from tests.fakes.signer import SeededSigner
 from tests.swarm.averaging.group import RUN, Group, done, play, vectors_for
 

@@ -8,11 +8,11 @@ import pytest
 import torch
 import trio
 
-from node.host.config import load
-from node.run.checkpoints import Checkpoints
-from swarm.learner.learner import Learner
-from swarm.whole_model.own_model import OwnModel
-from swarm.whole_model.own_note import OwnNote
+from murmura.node.host.config import load
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.whole_model.own_model import OwnModel
+from murmura.swarm.whole_model.own_note import OwnNote
 from tests.node.run.test_checkpoints import COMPUTE
 from tests.swarm.gossip.test_start import RUN, TASK
 

@@ -9,24 +9,24 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final
 
-from node.demo import result
-from node.demo.comparison_process import compared
-from node.demo.plan import Plan, text_table, write_plan
-from node.demo.result import Options, Result
-from node.demo.scenarios.collective.attacker import HABITS
-from node.demo.scenarios.collective.cluster import CollectiveCluster, view
-from node.demo.screen import Screen
-from node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes, until_all_train
-from node.demo.watching import Watch
-from node.host.limits import process_age_s, processor
+from murmura.node.demo import result
+from murmura.node.demo.comparison_process import compared
+from murmura.node.demo.plan import Plan, text_table, write_plan
+from murmura.node.demo.result import Options, Result
+from murmura.node.demo.scenarios.collective.attacker import HABITS
+from murmura.node.demo.scenarios.collective.cluster import CollectiveCluster, view
+from murmura.node.demo.screen import Screen
+from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes, until_all_train
+from murmura.node.demo.watching import Watch
+from murmura.node.host.limits import process_age_s, processor
 
 PEERS: Final = 8
 STEPS: Final = 480
 """Of each peer: sixty averages. Who lies from the start is found in the first ones."""
 LOSS_RATIO_MAX: Final = 1.03
 SECONDS_MAX: Final = 300.0
-_TESTED: Final = "node.demo.scenarios.collective.tested_process"
-_ATTACKER: Final = (sys.executable, "-P", "-m", "node.demo.scenarios.collective.attacker")
+_TESTED: Final = "murmura.node.demo.scenarios.collective.tested_process"
+_ATTACKER: Final = (sys.executable, "-P", "-m", "murmura.node.demo.scenarios.collective.attacker")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

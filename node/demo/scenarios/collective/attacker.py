@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.collective.attacker HABIT run ...`: a node that lies, so that everybody can see what becomes of it.
+"""`python -m murmura.node.demo.scenarios.collective.attacker HABIT run ...`: a node that lies, so that everybody can see what becomes of it.
 
 An ordinary node of a verified run that hands in other numbers than it has computed, and signs them. The daemon itself has no such switch.
 """
@@ -12,8 +12,8 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from node.cli import main
-from swarm.collective.verified import VerifiedHolder
+from murmura.node.cli import main
+from murmura.swarm.collective.verified import VerifiedHolder
 
 _LOUD: Final = 10.0
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
-from node.demo import result
+from murmura.node.demo import result
 
 LOSS_RATIO_MAX: Final = 1.10
 """Forty rounds are few, one peer of four is dead for a tenth of the run, and the one that joins begins with an optimizer of its

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from node.demo.plan import Plan, text_table, write_plan
+from murmura.node.demo.plan import Plan, text_table, write_plan
 
 PEERS: Final = 4
 STEPS: Final = 1200

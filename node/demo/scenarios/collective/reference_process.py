@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.collective.reference_process RUN MODEL...`: what the swarm is compared with.
+"""`python -m murmura.node.demo.scenarios.collective.reference_process RUN MODEL...`: what the swarm is compared with.
 
 One JSON object per line on stdout: {"doing"} while it works, then the comparison.
 """
@@ -14,12 +14,12 @@ import torch
 from safetensors.torch import load_file
 from torch import Tensor
 
-from node.demo.comparison_process import tell
-from node.demo.scenarios.collective.plan import PEERS
-from node.run.file import read_run_file
-from protocols.run import RunSpec
-from swarm.learner.learner import Learner
-from swarm.learner.task import Task, open_task
+from murmura.node.demo.comparison_process import tell
+from murmura.node.demo.scenarios.collective.plan import PEERS
+from murmura.node.run.file import read_run_file
+from murmura.protocols.run import RunSpec
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Task, open_task
 
 HELD_OUT: Final = 512
 """Sequences."""

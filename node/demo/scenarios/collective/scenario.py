@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from node.demo.comparison_process import compared
-from node.demo.plan import Plan
-from node.demo.result import Options, Result
-from node.demo.scenarios.collective.cluster import CollectiveSnapshot, view
-from node.demo.scenarios.collective.figures import Figures, broken_bounds
-from node.demo.scenarios.collective.plan import PEERS, STEPS, make_plan
-from node.demo.screen import Screen
-from node.demo.story import (
+from murmura.node.demo.comparison_process import compared
+from murmura.node.demo.plan import Plan
+from murmura.node.demo.result import Options, Result
+from murmura.node.demo.scenarios.collective.cluster import CollectiveSnapshot, view
+from murmura.node.demo.scenarios.collective.figures import Figures, broken_bounds
+from murmura.node.demo.scenarios.collective.plan import PEERS, STEPS, make_plan
+from murmura.node.demo.screen import Screen
+from murmura.node.demo.story import (
     NODE_FLAGS,
     export_models,
     join_late,
@@ -22,11 +22,11 @@ from node.demo.story import (
     start_nodes,
     until_all_train,
 )
-from node.demo.watching import Watch
-from node.errors import NodeError
-from node.host.limits import process_age_s, processor
+from murmura.node.demo.watching import Watch
+from murmura.node.errors import NodeError
+from murmura.node.host.limits import process_age_s, processor
 
-REFERENCE: Final = "node.demo.scenarios.collective.reference_process"
+REFERENCE: Final = "murmura.node.demo.scenarios.collective.reference_process"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

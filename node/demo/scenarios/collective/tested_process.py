@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.collective.tested_process RUN MODEL...`: the held-out loss of each model, as one JSON object."""
+"""`python -m murmura.node.demo.scenarios.collective.tested_process RUN MODEL...`: the held-out loss of each model, as one JSON object."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from pathlib import Path
 import torch
 from safetensors.torch import load_file
 
-from node.demo.comparison_process import tell
-from node.demo.scenarios.collective.reference_process import HELD_OUT, loss_of
-from node.run.file import read_run_file
-from swarm.learner.task import open_task
+from murmura.node.demo.comparison_process import tell
+from murmura.node.demo.scenarios.collective.reference_process import HELD_OUT, loss_of
+from murmura.node.run.file import read_run_file
+from murmura.swarm.learner.task import open_task
 
 if __name__ == "__main__":
     _, run_path, *models = sys.argv

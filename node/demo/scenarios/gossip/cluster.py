@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from node.demo.cluster import Cluster, Snapshot, View, mean, told
+from murmura.node.demo.cluster import Cluster, Snapshot, View, mean, told
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
-from node.demo import result
+from murmura.node.demo import result
 
 GAP_POINTS_MAX: Final = 2.0
 ALONE_POINTS_MIN: Final = 15.0

@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.gossip.reference_process RUN KILL_AT JOIN_AT MODEL...`: what the swarm is compared with.
+"""`python -m murmura.node.demo.scenarios.gossip.reference_process RUN KILL_AT JOIN_AT MODEL...`: what the swarm is compared with.
 
 One JSON object per line on stdout: {"doing"} while it works, then the comparison.
 """
@@ -14,14 +14,14 @@ from typing import Any, Final
 import torch
 from safetensors.torch import load_file
 
-from node.demo.comparison_process import tell
-from node.demo.scenarios.gossip.plan import PEERS
-from node.demo.scenarios.gossip.simulated import Events, SimulatedSwarm
-from node.run.file import read_run_file
-from protocols.gossip.settings import GossipSpec
-from protocols.run import RunSpec
-from swarm.learner.learner import Learner
-from swarm.learner.task import ClassificationTask, ShuffledBatches, open_task
+from murmura.node.demo.comparison_process import tell
+from murmura.node.demo.scenarios.gossip.plan import PEERS
+from murmura.node.demo.scenarios.gossip.simulated import Events, SimulatedSwarm
+from murmura.node.run.file import read_run_file
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.run import RunSpec
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import ClassificationTask, ShuffledBatches, open_task
 
 TARGET: Final = 90.0
 """Percent, over all peers that live."""

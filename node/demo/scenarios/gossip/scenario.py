@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from node.demo.comparison_process import compared
-from node.demo.plan import Plan
-from node.demo.result import Options, Result
-from node.demo.scenarios.gossip.cluster import GossipCluster, view
-from node.demo.scenarios.gossip.figures import Figures, broken_bounds
-from node.demo.scenarios.gossip.plan import PEERS, STEPS, make_plan
-from node.demo.screen import Screen
-from node.demo.story import (
+from murmura.node.demo.comparison_process import compared
+from murmura.node.demo.plan import Plan
+from murmura.node.demo.result import Options, Result
+from murmura.node.demo.scenarios.gossip.cluster import GossipCluster, view
+from murmura.node.demo.scenarios.gossip.figures import Figures, broken_bounds
+from murmura.node.demo.scenarios.gossip.plan import PEERS, STEPS, make_plan
+from murmura.node.demo.screen import Screen
+from murmura.node.demo.story import (
     NODE_FLAGS,
     export_models,
     join_late,
@@ -24,14 +24,14 @@ from node.demo.story import (
     start_nodes,
     until_all_train,
 )
-from node.demo.watching import Watch
-from node.errors import NodeError
-from node.host.limits import process_age_s, processor
+from murmura.node.demo.watching import Watch
+from murmura.node.errors import NodeError
+from murmura.node.host.limits import process_age_s, processor
 
 TARGET: Final = 90.0
 LOOKS: Final = 5
 """Points of the course at which the mean accuracy is kept, evenly spaced over the batches."""
-REFERENCE: Final = "node.demo.scenarios.gossip.reference_process"
+REFERENCE: Final = "murmura.node.demo.scenarios.gossip.reference_process"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

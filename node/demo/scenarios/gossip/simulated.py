@@ -16,8 +16,8 @@ from typing import Final
 
 from torch import Tensor
 
-from protocols.claims import choose_partition
-from protocols.core import (
+from murmura.protocols.claims import choose_partition
+from murmura.protocols.core import (
     Blame,
     ContactsFound,
     Left,
@@ -27,7 +27,7 @@ from protocols.core import (
     Tick,
     Trained,
 )
-from protocols.gossip.events import (
+from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
     AskOffer,
@@ -50,15 +50,15 @@ from protocols.gossip.events import (
     TakeSnapshot,
     TrainBatch,
 )
-from protocols.gossip.gossip import Gossip
-from protocols.gossip.messages import ModelOffer
-from protocols.gossip.settings import GossipSpec
-from protocols.ids import PeerID
-from protocols.run import RunSpec
-from swarm.gossip.models import Models, Received
-from swarm.learner.learner import Learner
-from swarm.learner.task import Task
-from swarm.models.classifier import peer_seed
+from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.messages import ModelOffer
+from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
+from murmura.swarm.gossip.models import Models, Received
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Task
+from murmura.swarm.models.classifier import peer_seed
 
 _PUSH_S: Final = (0.01, 0.08)
 """A push takes this long, drawn anew each time: what the demo's nodes need on two busy cores."""

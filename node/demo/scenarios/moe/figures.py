@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
-from node.demo import result
+from murmura.node.demo import result
 
 ONE_PROCESS_RATIO_MAX: Final = 1.06
 KILL_RATIO_MAX: Final = 1.015

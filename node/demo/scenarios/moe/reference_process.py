@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.moe.reference_process RUN PEERS MODEL...`: what the swarm is compared with.
+"""`python -m murmura.node.demo.scenarios.moe.reference_process RUN PEERS MODEL...`: what the swarm is compared with.
 
 One JSON object per line on stdout: {"doing"} while it works, then the comparison.
 
@@ -17,15 +17,15 @@ import torch
 from safetensors.torch import load_file
 from torch import nn
 
-from moe.model import build_local, mixtures
-from node.demo.comparison_process import tell
-from node.run.file import read_run_file
-from protocols.ids import PeerID
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec, RunSpec, TextSpec
-from swarm.data.text import read_run_text
-from swarm.learner.learner import Learner
-from swarm.learner.task import Batch, TextTask
+from murmura.moe.model import build_local, mixtures
+from murmura.node.demo.comparison_process import tell
+from murmura.node.run.file import read_run_file
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Batch, TextTask
 
 RATES: Final = (1.2, 2.0, 3.0)
 """Times the run's own rate. The best of them is compared with."""

@@ -7,21 +7,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from node.demo.comparison_process import compared
-from node.demo.plan import Plan
-from node.demo.result import Options, Result
-from node.demo.scenarios.moe.cluster import MoeSnapshot, view
-from node.demo.scenarios.moe.figures import Figures, broken_bounds
-from node.demo.scenarios.moe.plan import NODES, STEPS, make_plan
-from node.demo.screen import Screen
-from node.demo.story import NODE_FLAGS, join_late, kill_last, start_nodes, until_all_train
-from node.demo.watching import Watch
-from node.errors import NodeError
-from node.host.limits import process_age_s, processor
-from protocols.moe.settings import MoeSpec
-from protocols.run import ByteTransformerSpec
+from murmura.node.demo.comparison_process import compared
+from murmura.node.demo.plan import Plan
+from murmura.node.demo.result import Options, Result
+from murmura.node.demo.scenarios.moe.cluster import MoeSnapshot, view
+from murmura.node.demo.scenarios.moe.figures import Figures, broken_bounds
+from murmura.node.demo.scenarios.moe.plan import NODES, STEPS, make_plan
+from murmura.node.demo.screen import Screen
+from murmura.node.demo.story import NODE_FLAGS, join_late, kill_last, start_nodes, until_all_train
+from murmura.node.demo.watching import Watch
+from murmura.node.errors import NodeError
+from murmura.node.host.limits import process_age_s, processor
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.run import ByteTransformerSpec
 
-REFERENCE: Final = "node.demo.scenarios.moe.reference_process"
+REFERENCE: Final = "murmura.node.demo.scenarios.moe.reference_process"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

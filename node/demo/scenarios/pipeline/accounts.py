@@ -15,8 +15,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import Record, View, ids_of, unpack_ids
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import Record, View, ids_of, unpack_ids
 
 Slot = tuple[int, int, int]
 """(stage, step, microbatch); steps count from 1, as records do."""

@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.pipeline.attacker run ...`: a node that computes wrongly, so that everybody can see what becomes of it.
+"""`python -m murmura.node.demo.scenarios.pipeline.attacker run ...`: a node that computes wrongly, so that everybody can see what becomes of it.
 
 An ordinary node that turns the sign of all that its stage makes of others' microbatches. The daemon itself has no such switch.
 """
@@ -10,8 +10,8 @@ from typing import Any
 
 from torch import Tensor
 
-from node.cli import main
-from swarm.pipeline.hosted_stage import HostedStage
+from murmura.node.cli import main
+from murmura.swarm.pipeline.hosted_stage import HostedStage
 
 
 def compute_wrongly() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from node.demo.cluster import Cluster, Snapshot, View, told
+from murmura.node.demo.cluster import Cluster, Snapshot, View, told
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

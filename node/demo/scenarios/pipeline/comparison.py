@@ -11,9 +11,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from node.demo.comparison_process import messages_of
+from murmura.node.demo.comparison_process import messages_of
 
-_COMMAND: Final = (sys.executable, "-P", "-m", "node.demo.scenarios.pipeline.reference_process")
+_COMMAND: Final = (
+    sys.executable,
+    "-P",
+    "-m",
+    "murmura.node.demo.scenarios.pipeline.reference_process",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,9 +6,9 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
-from node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot
-from node.demo.story import join_late
-from node.demo.watching import Watch
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot
+from murmura.node.demo.story import join_late
+from murmura.node.demo.watching import Watch
 
 CLOSELY_S: Final = 0.02
 """Between looks while something short is to be seen: a microbatch takes about a tenth of a second."""

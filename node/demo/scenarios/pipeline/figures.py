@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Final, Protocol
 
-from node.demo import result
-from node.demo.result import Slow
+from murmura.node.demo import result
+from murmura.node.demo.result import Slow
 
 STEPS_MIN: Final = 100
 TOKENS_MIN: Final = 400_000

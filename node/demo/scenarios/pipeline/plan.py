@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from node.demo.plan import no_text, text_table
-from node.run.file import read_run_file
-from protocols.pipeline.settings import pipeline_of
-from protocols.run import RunSpec
-from swarm.data.errors import DataError
-from swarm.data.sequences import Dataset
-from swarm.pipeline.data import dataset_of
+from murmura.node.demo.plan import no_text, text_table
+from murmura.node.run.file import read_run_file
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.pipeline.data import dataset_of
 
 STEPS: Final = 120
 STAGES: Final = 3

@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.pipeline.planted run ...`: a node with a bug, so that everybody can see that the demo would notice one.
+"""`python -m murmura.node.demo.scenarios.pipeline.planted run ...`: a node with a bug, so that everybody can see that the demo would notice one.
 
 An ordinary node in which one microbatch's gradient is added twice: what would happen if a repeated request were
 computed again. Its books stay in order, so only the outcome can give it away. The daemon itself has no such switch.
@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from node.cli import main
-from swarm.pipeline.hosted_stage import HostedStage
+from murmura.node.cli import main
+from murmura.swarm.pipeline.hosted_stage import HostedStage
 
 _AFTER_VERSION: Final = 2
 """Not in the first steps, where the optimizer knows no scale yet and everything looks large."""

@@ -10,20 +10,20 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Final
 
-from node.demo import result
-from node.demo.result import Options, Result
-from node.demo.scenarios.pipeline.accounts import audit, merge_journals
-from node.demo.scenarios.pipeline.cluster import PipelineCluster, view
-from node.demo.scenarios.pipeline.comparison import Comparison, compare
-from node.demo.scenarios.pipeline.figures import DECIMALS, inexact
-from node.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, Plan, make_plan
-from node.demo.screen import Screen
-from node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes
-from node.demo.watching import Watch
-from node.host.limits import process_age_s, processor
-from protocols.pipeline.settings import pipeline_of
-from protocols.pipeline.view import Record
-from swarm.pipeline.journal import read_journal
+from murmura.node.demo import result
+from murmura.node.demo.result import Options, Result
+from murmura.node.demo.scenarios.pipeline.accounts import audit, merge_journals
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, view
+from murmura.node.demo.scenarios.pipeline.comparison import Comparison, compare
+from murmura.node.demo.scenarios.pipeline.figures import DECIMALS, inexact
+from murmura.node.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, Plan, make_plan
+from murmura.node.demo.screen import Screen
+from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes
+from murmura.node.demo.watching import Watch
+from murmura.node.host.limits import process_age_s, processor
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import Record
+from murmura.swarm.pipeline.journal import read_journal
 
 EVERY_STEPS_MAX: Final = 16
 """Between checkpoints; fewer in a run of few steps."""

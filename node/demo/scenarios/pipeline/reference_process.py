@@ -1,4 +1,4 @@
-"""`python -m node.demo.scenarios.pipeline.reference_process RUN MODEL`: train the run in one process and compare MODEL with the outcome.
+"""`python -m murmura.node.demo.scenarios.pipeline.reference_process RUN MODEL`: train the run in one process and compare MODEL with the outcome.
 
 One JSON object per line on stdout: {"step", "loss"} while it trains, then the comparison.
 """
@@ -12,14 +12,14 @@ from typing import Any, Final
 
 import torch
 
-from node.demo.comparison_process import tell
-from node.run.file import read_run_file
-from protocols.pipeline.settings import pipeline_of
-from swarm.data.sequences import Dataset, TokenBatch
-from swarm.data.text import read_run_text
-from swarm.pipeline.data import dataset_of
-from swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
-from swarm.state.export import load_model, sample
+from murmura.node.demo.comparison_process import tell
+from murmura.node.run.file import read_run_file
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.pipeline.data import dataset_of
+from murmura.swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
+from murmura.swarm.state.export import load_model, sample
 
 _PROMPT: Final = b"def "
 _SAMPLE_BYTES: Final = 400

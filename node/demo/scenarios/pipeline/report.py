@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.demo.scenarios.pipeline.cluster import PipelineSnapshot
-from node.demo.scenarios.pipeline.comparison import Comparison
-from node.demo.scenarios.pipeline.faults import Killed
-from node.demo.scenarios.pipeline.figures import Figures
-from protocols.shown import shown
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineSnapshot
+from murmura.node.demo.scenarios.pipeline.comparison import Comparison
+from murmura.node.demo.scenarios.pipeline.faults import Killed
+from murmura.node.demo.scenarios.pipeline.figures import Figures
+from murmura.protocols.shown import shown
 
 
 def summary(

@@ -8,28 +8,33 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from node.demo.result import Options, Result
-from node.demo.scenarios.pipeline.accounts import Accounts, audit, counted_by, merge_journals
-from node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot, view
-from node.demo.scenarios.pipeline.comparison import Comparison, compare
-from node.demo.scenarios.pipeline.faults import (
+from murmura.node.demo.result import Options, Result
+from murmura.node.demo.scenarios.pipeline.accounts import (
+    Accounts,
+    audit,
+    counted_by,
+    merge_journals,
+)
+from murmura.node.demo.scenarios.pipeline.cluster import PipelineCluster, PipelineSnapshot, view
+from murmura.node.demo.scenarios.pipeline.comparison import Comparison, compare
+from murmura.node.demo.scenarios.pipeline.faults import (
     Killed,
     join,
     kill_leader_with_work,
     kill_trainer,
 )
-from node.demo.scenarios.pipeline.figures import Figures, broken_bounds
-from node.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, Plan, make_plan
-from node.demo.scenarios.pipeline.report import summary
-from node.demo.screen import Screen
-from node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes
-from node.demo.watching import Watch
-from node.host.limits import process_age_s, processor
-from protocols.ids import PeerID
-from protocols.pipeline.settings import pipeline_of
-from swarm.pipeline.journal import read_journal
+from murmura.node.demo.scenarios.pipeline.figures import Figures, broken_bounds
+from murmura.node.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, Plan, make_plan
+from murmura.node.demo.scenarios.pipeline.report import summary
+from murmura.node.demo.screen import Screen
+from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes
+from murmura.node.demo.watching import Watch
+from murmura.node.host.limits import process_age_s, processor
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.swarm.pipeline.journal import read_journal
 
-PLANTED: Final = (sys.executable, "-P", "-m", "node.demo.scenarios.pipeline.planted")
+PLANTED: Final = (sys.executable, "-P", "-m", "murmura.node.demo.scenarios.pipeline.planted")
 _TRAINER: Final = "t1"
 _EXPORT_S: Final = 60.0
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Mapping
 
-from protocols.ids import PeerID
-from protocols.pipeline.view import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.view import (
     Ballot,
     Member,
     MemberTally,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
-from node.demo.scenarios.pipeline.accounts import audit, counted_by, merge_journals
-from protocols.pipeline.view import Record
+from murmura.node.demo.scenarios.pipeline.accounts import audit, counted_by, merge_journals
+from murmura.protocols.pipeline.view import Record
 from tests.node.demo.pipeline.records import PEERS, Log, members
 
 A, B, C, D = PEERS[:4]

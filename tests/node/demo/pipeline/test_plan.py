@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from node.demo.scenarios.pipeline.figures import STEPS_MIN, TOKENS_MIN
-from node.demo.scenarios.pipeline.plan import STEPS, STEPS_TO_JOIN, Plan, make_plan
-from node.errors import NodeError
-from protocols.pipeline.settings import pipeline_of
+from murmura.node.demo.scenarios.pipeline.figures import STEPS_MIN, TOKENS_MIN
+from murmura.node.demo.scenarios.pipeline.plan import STEPS, STEPS_TO_JOIN, Plan, make_plan
+from murmura.node.errors import NodeError
+from murmura.protocols.pipeline.settings import pipeline_of
 
 
 def plan_of(folder: Path, *, steps: int = STEPS, data: str = "") -> Plan:

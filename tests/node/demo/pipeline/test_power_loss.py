@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from node.demo.scenarios.pipeline.power_loss import Figures, broken_bounds
+from murmura.node.demo.scenarios.pipeline.power_loss import Figures, broken_bounds
 
 GOOD = Figures(
     steps=120,

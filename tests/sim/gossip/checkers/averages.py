@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.core import ContactsFound
-from protocols.gossip.events import (
+from murmura.protocols.core import ContactsFound
+from murmura.protocols.gossip.events import (
     AdoptModel,
     AverageModels,
     ModelArrived,
@@ -14,7 +14,7 @@ from protocols.gossip.events import (
     RolledBack,
     SnapshotTaken,
 )
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import on
 from tests.sim.gossip.checkers.checker import Checker, Life, life_of
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from protocols.gossip.events import (
+from murmura.protocols.gossip.events import (
     PushAnswered,
     PushFailed,
     PushModel,
 )
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import on
 from tests.sim.gossip.checkers.checker import Checker, Life, life_of
 

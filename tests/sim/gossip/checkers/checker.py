@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.engine import checker
 
 if TYPE_CHECKING:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from protocols.core import Blame, ContactsFound, PeerDown, Received
-from protocols.gossip.events import (
+from murmura.protocols.core import Blame, ContactsFound, PeerDown, Received
+from murmura.protocols.gossip.events import (
     ModelArrived,
     PushAnswered,
     PushFailed,
     PushModel,
 )
-from protocols.gossip.messages import Leaving
-from protocols.gossip.neighbourhood import FAILURES_MAX, OUT_S
-from protocols.ids import PeerID
+from murmura.protocols.gossip.messages import Leaving
+from murmura.protocols.gossip.neighbourhood import FAILURES_MAX, OUT_S
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import Progress, on
 from tests.sim.gossip.checkers.checker import Checker, Life, life_of
 

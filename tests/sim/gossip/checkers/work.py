@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.core import DrainWanted, Left, Trained
-from protocols.gossip.events import (
+from murmura.protocols.core import DrainWanted, Left, Trained
+from murmura.protocols.gossip.events import (
     Averaged,
     AverageModels,
     RollBack,

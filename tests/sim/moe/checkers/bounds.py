@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from protocols.ids import PeerID
-from protocols.moe.events import HandOverTo
-from protocols.moe.lookups import AGAIN_S, LOOKS_AT_ONCE
-from protocols.moe.membership import HAND_OVER_AGAIN_S, PROBE_AGAIN_S
-from protocols.moe.messages import HOSTS_MAX, Probe
-from protocols.moe.placement import HAND_OVERS_MAX
-from protocols.moe.uid import ExpertUID, Prefix
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import HandOverTo
+from murmura.protocols.moe.lookups import AGAIN_S, LOOKS_AT_ONCE
+from murmura.protocols.moe.membership import HAND_OVER_AGAIN_S, PROBE_AGAIN_S
+from murmura.protocols.moe.messages import HOSTS_MAX, Probe
+from murmura.protocols.moe.placement import HAND_OVERS_MAX
+from murmura.protocols.moe.uid import ExpertUID, Prefix
 from tests.sim.engine.checker import on
 from tests.sim.moe.checkers.checker import Checker, Life, life_of
 from tests.sim.moe.notes import Asked, LookBegun

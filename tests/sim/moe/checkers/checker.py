@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine import checker
 from tests.sim.engine.checker import on
 from tests.sim.moe.notes import ExpertStepped, HostingBegun, HostingEnded

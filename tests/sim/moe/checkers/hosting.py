@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from protocols.moe.events import Drop, HandedOver, Left
-from protocols.moe.returning import RETURN_S
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.events import Drop, HandedOver, Left
+from murmura.protocols.moe.returning import RETURN_S
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import Progress, on
 from tests.sim.moe.checkers.checker import Checker, Tenure, TenureChecker, life_of
 from tests.sim.moe.notes import ExpertStepped, HostingBegun

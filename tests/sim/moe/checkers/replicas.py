@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from protocols.ids import PeerID
-from protocols.moe.replicas import HOSTLESS_S, LOST_S, Appoint
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.replicas import HOSTLESS_S, LOST_S, Appoint
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import on
 from tests.sim.moe.checkers.checker import Checker, Life, life_of
 from tests.sim.moe.notes import Blended

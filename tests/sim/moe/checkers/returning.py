@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.ids import PeerID
-from protocols.moe.events import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import (
     Adopt,
     Create,
     HandedOver,
@@ -13,8 +13,8 @@ from protocols.moe.events import (
     HandOverTo,
     HostRecordsSeen,
 )
-from protocols.moe.returning import RETURN_S
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.returning import RETURN_S
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import on
 from tests.sim.moe.checkers.checker import Checker, Life, TenureChecker, life_of
 from tests.sim.moe.notes import HostingBegun, HostingEnded

@@ -6,8 +6,8 @@ import itertools
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from protocols.moe.lookups import PATIENCE_S
-from protocols.moe.uid import ExpertUID, Place, Prefix
+from murmura.protocols.moe.lookups import PATIENCE_S
+from murmura.protocols.moe.uid import ExpertUID, Place, Prefix
 from tests.sim.engine.checker import on
 from tests.sim.moe.checkers.checker import Checker, Life, TenureChecker, life_of
 from tests.sim.moe.notes import HostingEnded, SearchEnded

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from protocols.core import Blame
-from protocols.ids import PeerID
-from protocols.moe.events import (
+from murmura.protocols.core import Blame
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.events import (
     Adopt,
     Create,
     HandedOver,
@@ -16,8 +16,8 @@ from protocols.moe.events import (
     HostRecordsSeen,
     OffersFound,
 )
-from protocols.moe.messages import SnapshotOffer
-from protocols.moe.uid import ExpertUID
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import on
 from tests.sim.moe.checkers.checker import Checker, Life, TenureChecker, life_of
 from tests.sim.moe.notes import Faulted, SnapshotStored

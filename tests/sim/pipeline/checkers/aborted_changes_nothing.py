@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.trainer_events import (
     RecordLearned,
 )
-from protocols.pipeline.view import ids_of
+from murmura.protocols.pipeline.view import ids_of
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 

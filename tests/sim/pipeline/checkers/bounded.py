@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.pipeline.history import HISTORY_RECORDS
-from protocols.pipeline.leases import first_generation
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.pipeline.history import HISTORY_RECORDS
+from murmura.protocols.pipeline.leases import first_generation
+from murmura.protocols.pipeline.trainer_events import (
     AskStage,
 )
 from tests.sim.engine.checker import on

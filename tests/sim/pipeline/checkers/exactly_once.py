@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from protocols.ids import PeerID
-from protocols.pipeline.events import ApplyStep
-from protocols.pipeline.view import Record, ids_of, unpack_ids
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import ApplyStep
+from murmura.protocols.pipeline.view import Record, ids_of, unpack_ids
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import Decided

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.pipeline.messages import Lease, Promise
-from protocols.pipeline.view import Ballot, Member, ids_of, unpack_ids
+from murmura.protocols.pipeline.messages import Lease, Promise
+from murmura.protocols.pipeline.view import Ballot, Member, ids_of, unpack_ids
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 

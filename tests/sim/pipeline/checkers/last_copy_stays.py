@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.ids import PeerID
+from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import GaveUp, StateReached

@@ -9,8 +9,8 @@ from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import Decided
 
 if TYPE_CHECKING:
-    from protocols.ids import PeerID
-    from protocols.pipeline.view import Member, Record
+    from murmura.protocols.ids import PeerID
+    from murmura.protocols.pipeline.view import Member, Record
     from tests.sim.pipeline.peer import PipelinePeer
     from tests.sim.pipeline.world import PipelineWorld
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.core import Blame
-from protocols.pipeline.messages import Accept
-from protocols.pipeline.view import Record
-from protocols.schema import SchemaError, decode, encode
+from murmura.protocols.core import Blame
+from murmura.protocols.pipeline.messages import Accept
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.schema import SchemaError, decode, encode
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 

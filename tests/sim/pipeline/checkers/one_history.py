@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.pipeline.events import Learned
+from murmura.protocols.pipeline.events import Learned
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import Decided

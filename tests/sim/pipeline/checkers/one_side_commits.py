@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import Accept, Accepted, Promise
-from protocols.pipeline.view import Ballot, Member, Record
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Accept, Accepted, Promise
+from murmura.protocols.pipeline.view import Ballot, Member, Record
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 from tests.sim.pipeline.notes import Decided

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from protocols.pipeline.events import Expelled
+from murmura.protocols.pipeline.events import Expelled
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 
 if TYPE_CHECKING:
-    from protocols.pipeline.view import Record
+    from murmura.protocols.pipeline.view import Record
     from tests.sim.pipeline.peer import PipelinePeer
 
 

@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from protocols.ids import PeerID
-from protocols.pipeline.messages import Accepted
-from protocols.pipeline.view import Ballot, Member, Record
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Accepted
+from murmura.protocols.pipeline.view import Ballot, Member, Record
 from tests.sim.engine.checker import on
 from tests.sim.pipeline.checkers.checker import Checker
 

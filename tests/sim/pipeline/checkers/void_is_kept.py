@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeAlias
 
-from protocols.ids import PeerID
-from protocols.pipeline.tally import Attempt, Settled, Tally
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.tally import Attempt, Settled, Tally
+from murmura.protocols.pipeline.trainer_events import (
     AskStage,
     CallFailed,
     SettleAnswered,

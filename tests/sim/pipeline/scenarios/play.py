@@ -11,16 +11,16 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from protocols.core import Blame
-from protocols.ids import PeerID
-from protocols.pipeline.events import LedgerSettings
-from protocols.pipeline.messages import Message
-from protocols.pipeline.trainer_events import (
+from murmura.protocols.core import Blame
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.messages import Message
+from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
     AskStage,
 )
-from protocols.pipeline.view import Record, ids_of
+from murmura.protocols.pipeline.view import Record, ids_of
 from tests.sim.engine.checker import on
 from tests.sim.engine.network import Network, Weather
 from tests.sim.pipeline.checkers import ALL, Checker
