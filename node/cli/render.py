@@ -127,9 +127,9 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
 
 
 def _loss(section: Mapping[str, Any]) -> str | None:
-    loss, unseen = section.get("loss"), section.get("held_out_loss")
+    loss, validation = section.get("loss"), section.get("held_out_loss")
     found = [] if loss is None else [f"{loss:.4g}"]
-    found += [] if unseen is None else [f"{unseen:.4g} on data that is never trained on"]
+    found += [] if validation is None else [f"validation loss {validation:.4g}"]
     return ", ".join(found) or None
 
 

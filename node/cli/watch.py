@@ -51,15 +51,13 @@ class Watched:
         """Take an answer."""
         self.report, self.gone = shown_all(report), ""
         section, history = self._section(), report.get("history")
-        if history is not None:  # since the node has started, not only since somebody looks
-            for key, seen in (("loss", self._loss), ("samples_per_second", self._rate)):
-                seen.clear()
-                seen.extend(v for v in history[key] if v is not None)
-            return
         for key, seen in (("loss", self._loss), ("samples_per_second", self._rate)):
-            value = section.get(key)
-            if isinstance(value, int | float) and math.isfinite(value):
-                seen.append(float(value))
+            if history is None:
+                values = [section.get(key)]
+            else:  # the daemon's history goes back to its start, so it replaces ours
+                values = history[key]
+                seen.clear()
+            seen.extend(v for v in values if isinstance(v, int | float) and math.isfinite(v))
 
     def missed(self, reason: str, now_s: float) -> None:
         """Take it that the node did not answer."""
@@ -126,6 +124,7 @@ def watch(ask: Ask, console: Console | None = None) -> int:
 
 def sparkline(values: Sequence[float], width: int) -> str:
     """Return all values as at most `width` bars, scaled between their own least and greatest."""
+    values = list(values)  # a deque cannot be sliced
     if len(values) > width:
         ends = [round(index * len(values) / width) for index in range(width + 1)]
         values = [fmean(values[start:end]) for start, end in pairwise(ends)]
@@ -151,7 +150,7 @@ def _figures(report: Mapping[str, Any], section: Mapping[str, Any]) -> Columns:
     facts = [
         ("step", f"{_figure(section.get('step'))}{steps}"),
         ("loss", _figure(section.get("loss"))),
-        ("unseen", _held_out(report, section)),
+        ("validation loss", _held_out(report, section)),
         ("samples/s", _figure(section.get("samples_per_second"))),
         ("in the run", _figure(section.get("peers"))),
         ("left", _left(report)),
@@ -170,7 +169,7 @@ def _left(report: Mapping[str, Any]) -> str:
 
 
 def _held_out(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
-    """Return the loss on data that is never trained on, with the step since which it is known."""
+    """Return the validation loss, with the step since which it is known."""
     loss, history = section.get("held_out_loss"), report.get("history")
     if loss is None or history is None:
         return _figure(loss)

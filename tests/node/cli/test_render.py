@@ -33,7 +33,7 @@ def test_a_node_that_trains_says_how_long_how_good_and_with_whom() -> None:
     report["network"] |= {"alone_since": None, "names": {others[1]: "cellar\x1b[2J"}}
     assert list(status_lines(report))[:3] == [
         "training   yes, 1 h 0 min left; step 41 of 120",
-        "loss       2.346, 2.5 on data that is never trained on",
+        "loss       2.346, validation loss 2.5",
         r"here       attic, cellar\x1b[2J, AAAAAAAA, clock off by -0.7 s",
     ]
 

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import copy
 import io
+import json
+import math
+import re
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
@@ -11,6 +15,7 @@ from rich.console import Console
 
 from murmura.node.cli.watch import Watched, sparkline, watch
 from murmura.node.errors import NotRunningError
+from murmura.node.http.history import History, Point
 from murmura.node.modes import MODES
 from tests.node.cli.samples import PEER, STATUS
 
@@ -153,3 +158,44 @@ def test_the_loop_goes_on_when_the_daemon_does_not_answer(monkeypatch: pytest.Mo
     with pytest.raises(KeyboardInterrupt):
         watch(ask, console)
     assert turns == 4
+
+
+def watched_with_history(losses: Sequence[float | None]) -> Watched:
+    """Feed losses through the daemon's history and JSON, as the control socket delivers them."""
+    history = History(every_s=1.0)
+    for step, loss in enumerate(losses):
+        history.add(Point(float(step), step, loss, loss, samples_per_second=9.0, peers=2))
+    report = report_of("collective", loss=losses[-1], held_out_loss=losses[-1])
+    watched = Watched()
+    watched.saw(json.loads(json.dumps(report | {"history": history.columns()})))
+    return watched
+
+
+def watched_without_history(losses: Sequence[float | None]) -> Watched:
+    """Feed one loss per poll, as for an older daemon."""
+    watched = Watched()
+    for loss in losses:
+        watched.saw(report_of("collective", loss=loss))
+    return watched
+
+
+@pytest.mark.parametrize("feed", [watched_with_history, watched_without_history])
+@pytest.mark.parametrize("points", [2, 46, 47, 700])
+@pytest.mark.parametrize("gap", [[], [None, math.nan, math.inf, -math.inf]])
+def test_a_falling_loss_is_drawn_at_any_length_and_width(
+    feed: Callable[[Sequence[float | None]], Watched], points: int, gap: list[float | None]
+) -> None:
+    watched = feed([*gap, *(float(loss) for loss in range(points, 0, -1)), *gap])
+    for width in (1, 5, 20, 40, 80, 1000):
+        screen = drawn(watched, width)
+        assert max(map(len, screen.splitlines())) <= width
+        if width >= 40:
+            (bars,) = re.findall(r"(?m)^loss +(█[▁-█]*▁) ", screen)
+            assert list(bars) == sorted(bars, reverse=True)
+
+
+@pytest.mark.parametrize(("loss", "text"), [(None, "-"), (math.nan, "nan"), (math.inf, "inf")])
+def test_a_history_without_a_finite_loss_has_no_curve(loss: float | None, text: str) -> None:
+    screen = drawn(watched_with_history([loss] * 100))
+    assert f"validation loss {text}" in screen
+    assert re.search(r"(?m)^loss *$", screen)
