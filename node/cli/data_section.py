@@ -30,26 +30,30 @@ class FoundText:
 
 
 def text_at(
-    pattern: str, encoding: str, *, turns: Callable[[], TurnsSpec] | None = None
+    pattern: str, encoding: str, *, column: str = "", turns: Callable[[], TurnsSpec] | None = None
 ) -> FoundText:
     """Read documents, or conversations where there are such and no other text in these files. Raises ConfigError.
 
     Args:
+      column: the table column to read as plain text. Disables the detection of conversations.
       turns: what the run's model puts around conversations; None: it learns from none.
     """
-    limit = DocumentsSpec(kind="documents", pattern=pattern, sha256="0" * 64).bytes_max
-    read = functools.partial(read_documents, pattern, bytes_max=limit, encoding=encoding)
+    chosen = {key: value for key, value in (("encoding", encoding), ("column", column)) if value}
+    spec = _validated(chosen)
+    read = functools.partial(
+        read_documents, pattern, bytes_max=spec.bytes_max, encoding=encoding, column=spec.column
+    )
     found, problem = None, None
     try:
         found = read()
     except DataError as error:
         problem = error
     table: dict[str, Any] = {"kind": "documents", "pattern": pattern}
-    if (found is None or (turns and found.left_out)) and _has_chats(read, found):
+    if not column and (found is None or (turns and found.left_out)) and _has_chats(read, found):
         if turns is None:
             raise ConfigError(
                 f"{pattern} has conversations",
-                "--model names a model that is to learn to answer so",
+                "choose a chat model to fine-tune: `murmura new PATH --model MODEL > run.toml`",
             )
         try:
             around = turns()
@@ -59,10 +63,17 @@ def text_at(
         table = {"kind": "chats", "pattern": pattern, "turns": encode(around)}
     if found is None:
         raise ConfigError(str(problem), _HINT) from problem
-    table["sha256"] = found.sha256
-    if encoding:
-        table["encoding"] = encoding
+    table |= {"sha256": found.sha256, **chosen}
     return FoundText(table, list(comments_of(found, every_file=False)), len(found.data))
+
+
+def _validated(options: dict[str, Any]) -> DocumentsSpec:
+    """Check `[data]` keys given as flags and fill in the defaults. Raises ConfigError."""
+    required = {"kind": "documents", "pattern": ".", "sha256": "0" * 64}
+    try:
+        return decode(DocumentsSpec, required | options)
+    except SchemaError as error:
+        raise ConfigError(f"--{error.path.replace('_', '-')}: {error.problem}") from error
 
 
 def _has_chats(read: Callable[..., Documents], found: Documents | None) -> bool:
@@ -111,10 +122,7 @@ def documents_section(
     table: dict[str, Any] = {"kind": "documents", "pattern": pattern or "."}
     chosen = {"bytes_max": bytes_max, "encoding": encoding, "column": column}
     table |= {key: value for key, value in chosen.items() if value not in (None, "")}
-    try:
-        spec = decode(DocumentsSpec, table | {"sha256": "0" * 64})
-    except SchemaError as error:
-        raise ConfigError(f"--{error.path.replace('_', '-')}: {error.problem}") from error
+    spec = _validated(table)
     try:
         found = read_documents(
             pattern, bytes_max=spec.bytes_max, encoding=spec.encoding, column=spec.column
@@ -137,7 +145,7 @@ def comments_of(found: Documents, every_file: bool) -> Iterator[str]:
         for left in listed:
             yield f"  {shown(left.name)} {shown(left.cause)}"
         if len(listed) < len(found.left_out):
-            yield f"  and {len(found.left_out) - len(listed)} more, which --files shows"
+            yield f"  and {len(found.left_out) - len(listed)} more; `murmura config data PATH --files` lists them all"
 
 
 def _files(count: int) -> str:

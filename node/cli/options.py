@@ -38,6 +38,20 @@ def json_option(function: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")(function)
 
 
+def text_options(function: F) -> F:
+    """Add --encoding and --column, which control how text files are read."""
+    encoding = click.option(
+        "--encoding", default="", metavar="NAME", help="Encoding of non-Unicode files, e.g. cp1252."
+    )
+    column = click.option(
+        "--column",
+        default="",
+        metavar="NAME",
+        help="Column that holds the text in CSV, JSONL and Parquet files. [default: text]",
+    )
+    return encoding(column(function))
+
+
 def connect(
     state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> ControlClient:

@@ -114,7 +114,7 @@ def _ports(config: NodeConfig) -> Iterator[Finding]:
             address = parse_address(text)
             family = "ip6" if ":" in address.host else "ip4"
             multiaddr = f"/{family}/{address.host}/tcp/{address.port}"
-            wanted.append((name, multiaddr, flag_name(name)))
+            wanted.append((name, multiaddr, f"`murmura run {flag_name(name)}`"))
     for name, multiaddr, setting in wanted:
         check = partial(check_can_listen, multiaddr, setting=setting)
         yield _try(name, lambda: "free", check)

@@ -39,6 +39,6 @@ def what_to_do(addresses: Iterable[str]) -> str:
     parts = [address.split("/") for address in addresses]
     port = next((part[4] for part in parts if len(part) > 4 and part[3] == "tcp"), "")
     return (
-        f"have the router forward TCP port {port or 'of --listen'} to this machine and name its public address with --announce;"
-        " or start with --port-map; or ask the provider for IPv6; or begin the run on a small rented machine"
+        f"forward {'TCP port ' + port if port else 'the listening TCP port'} on the router to this machine and pass the public address to `murmura run --announce MULTIADDR`;"
+        " or use `murmura run --port-map`; or ask your ISP for IPv6; or start the run on a small cloud server"
     )

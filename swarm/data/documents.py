@@ -23,7 +23,14 @@ from typing import BinaryIO, Final
 from murmura.protocols.run import TurnsSpec
 from murmura.swarm.data.chats import chat_texts
 from murmura.swarm.data.encodings import encodings_of, ways_to_read
-from murmura.swarm.data.errors import MEMORY_SHARE, DataError, TooLargeError, UnreadableError
+from murmura.swarm.data.errors import (
+    DATA_SETTING,
+    ENCODING_HINT,
+    MEMORY_SHARE,
+    DataError,
+    TooLargeError,
+    UnreadableError,
+)
 from murmura.swarm.data.formats import HEAD_BYTES, Format, format_of, opened
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.parsers import READERS
@@ -201,9 +208,7 @@ def _undecoded(problem: UnicodeDecodeError, encodings: tuple[str, ...]) -> str:
     if len(encodings) > 1:
         return f"is neither UTF-8 nor {encodings[1]}"
     ways = ways_to_read(problem.object, problem.start)
-    return "is no UTF-8: name its code page with --encoding" + (
-        f"; a word of it is {ways}" if ways else ""
-    )
+    return f"is not UTF-8: {ENCODING_HINT}" + (f"; a word of it is {ways}" if ways else "")
 
 
 def _plain(stream: io.TextIOWrapper) -> Iterator[str]:
@@ -233,7 +238,7 @@ def _cut(pieces: Iterable[str], most: int) -> bytes:
 def _nothing(pattern: str, left_out: list[LeftOut]) -> str:
     if not left_out:
         return (
-            f"no text was found at {pattern}; `data` (or --data) names a file, a folder or a glob"
+            f"no text was found at {pattern}; check the path, or {DATA_SETTING} for an existing run"
         )
     named = "; ".join(f"{item.name} {item.cause}" for item in left_out[:3])
     more = f"; and {len(left_out) - 3} more files" if len(left_out) > 3 else ""

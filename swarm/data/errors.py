@@ -6,6 +6,9 @@ from typing import Final
 
 MEMORY_SHARE: Final = 4
 """Text may take a half of what a node may take, and is there twice for a moment."""
+ENCODING_HINT: Final = "set its encoding with `murmura new PATH --encoding NAME > run.toml`"
+DATA_SETTING: Final = "the `data` setting (`murmura run --data PATH`)"
+"""Many commands read data, so hints name a whole command and never a bare flag."""
 
 
 class DataError(Exception):
@@ -21,8 +24,8 @@ class TooLargeError(DataError):
           text_max: bytes, the MEMORY_SHARE of what the node may take.
         """
         super().__init__(
-            f"the text at {pattern} is larger than the {text_max >> 20} MB that --memory-max-mb"
-            f" {text_max * MEMORY_SHARE >> 20} leaves for it: raise that, or give the run a smaller bytes_max"
+            f"the text at {pattern} is larger than the {text_max >> 20} MB allowed by"
+            f" `murmura run --memory-max-mb {text_max * MEMORY_SHARE >> 20}`: raise that limit, or lower bytes_max in the run file"
         )
 
 

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, Final
 from xml.parsers import expat
 
 from murmura.swarm.data.encodings import declared, encodings_of
-from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import ENCODING_HINT, UnreadableError
 from murmura.swarm.data.tables import no_column
 
 _BLOCK: Final = 1 << 16
@@ -78,9 +78,7 @@ def _page(raw: bytes, encoding: str) -> str:
         except UnicodeDecodeError:
             continue
         return text.translate(dict.fromkeys((0, *range(0x1C, 0x20)), " "))
-    raise UnreadableError(
-        "is no UTF-8, nor what it says that it is: name its code page with --encoding"
-    )
+    raise UnreadableError(f"is not UTF-8 or the encoding it declares: {ENCODING_HINT}")
 
 
 def _laid_out(text: str) -> str:

@@ -124,7 +124,8 @@ def no_column(column: str, names: Iterable[str]) -> UnreadableError:
     known = [name for name in names if name.strip()]
     more = ", …" if len(known) > _NAMES_SHOWN else ""
     return UnreadableError(
-        f"has no column {column!r}: name one with --column; it has {', '.join(known[:_NAMES_SHOWN])}{more}"
+        f"has no column {column!r}; it has {', '.join(known[:_NAMES_SHOWN])}{more}. Select one with"
+        " `murmura new PATH --column NAME > run.toml`, then start with `murmura run run.toml`"
     )
 
 

@@ -15,7 +15,7 @@ from typing import BinaryIO, Final
 
 from murmura.protocols.run import ChatsSpec, DocumentsSpec, TextSpec
 from murmura.swarm.data.documents import Documents, read_documents
-from murmura.swarm.data.errors import MEMORY_SHARE, DataError, TooLargeError
+from murmura.swarm.data.errors import DATA_SETTING, MEMORY_SHARE, DataError, TooLargeError
 from murmura.swarm.data.places import files_of
 from murmura.swarm.data.places import is_within as is_within  # where callers have always found it
 
@@ -37,7 +37,7 @@ class DataMismatchError(DataError):
         """
         super().__init__(
             f"the text at {where} ({files} files) is not what this run trains on: its hash is {found}, "
-            f"the run names {expected}; point `data` (or --data) at the run's own text"
+            f"expected {expected}; point {DATA_SETTING} at the run's text"
             + (", or use the Python version the run was made with" if "{stdlib}" in where else "")
             + note
         )
@@ -83,8 +83,8 @@ def read_text(pattern: str, *, bytes_max: int, memory_max_bytes: int | None = No
             break
     if not any(piece != END_OF_FILE for piece in pieces):
         raise DataError(
-            f"no text was found at {pattern}; `data` (or --data) names a file, a folder or a glob; files with zero bytes,"
-            " such as UTF-16, are none"
+            f"no text was found at {pattern}; check the path, or {DATA_SETTING} for an existing run;"
+            " files with NUL bytes, such as UTF-16, are skipped"
         )
     return Text(b"".join(pieces), digest.hexdigest(), len(pieces))
 
@@ -166,6 +166,6 @@ def _content(path: Path, bytes_max: int) -> bytes | None:
             content = file.read(min(bytes_max, os.fstat(file.fileno()).st_size))
     except OSError as error:
         raise DataError(
-            f"cannot read {path}: {error.strerror}; `data` (or --data) needs read permission"
+            f"cannot read {path}: {error.strerror}; grant read permission, or change {DATA_SETTING}"
         ) from error
     return None if END_OF_FILE in content[:_BINARY_PROBE_BYTES] else content

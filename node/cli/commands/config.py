@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.node.cli.options import json_option, node_options, print_json, text_options
 from murmura.node.host.config import Effective, Setting, load
 from murmura.node.run.new import toml
 from murmura.protocols.shown import shown
@@ -97,8 +97,7 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
     type=click.Choice(["documents", "text"]),
     help="documents: the text of .docx, .html, .pdf, tables, any encoding; text: files byte by byte.",
 )
-@click.option("--encoding", default="", help="Code page of texts that are no Unicode, e.g. cp1252.")
-@click.option("--column", default="", help="Column of tables that has the text; by default `text`.")
+@text_options
 @click.option("--files", "every_file", is_flag=True, help="List what each file gives, to compare.")
 def data(
     *,

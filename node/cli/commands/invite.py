@@ -27,7 +27,7 @@ def command(
         )
     if all(address.startswith(("/ip4/127.", "/ip6/::1/")) for address in answer["addresses"]):
         click.echo(
-            "It names loopback addresses only, so it is of use on this machine; see --listen and --announce.",
+            "The invite has loopback addresses only, so it works only on this machine; see `murmura run --listen` and `murmura run --announce`.",
             err=True,
         )
     elif only_at_home(answer["addresses"]):

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 from pathlib import Path
 
 import click
+
+from murmura.node.cli.options import text_options
 
 
 @click.command()
 @click.argument("text")
 @click.option("--name", default="", help="Of the run; by default that of the folder or file.")
-@click.option("--encoding", default="", help="Code page of texts that are no Unicode, e.g. cp1252.")
+@text_options
 @click.option(
     "--model",
     default="",
@@ -42,6 +45,7 @@ def command(
     text: str,
     name: str,
     encoding: str,
+    column: str,
     model: str,
     stages: int | None,
     lora: int | None,
@@ -55,7 +59,13 @@ def command(
     if (stages or lora) and not model:
         raise click.UsageError("--stages and --lora are for the model that --model names")
     file = run_file_for(
-        text, name=name, encoding=encoding, model=model, stages=stages or 0, rank=lora or 0
+        text,
+        name=name,
+        encoding=encoding,
+        column=column,
+        model=model,
+        stages=stages or 0,
+        rank=lora or 0,
     )
     click.echo(file + (_guest_list() if guests else ""), nl=False)
 
@@ -112,7 +122,8 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
 
 
 def _hashes_in(run_file: str) -> list[str]:
-    return [line for line in run_file.splitlines() if line.startswith("sha256")]
+    """Return the data and model hashes without their comments, which vary between releases."""
+    return re.findall(r'(?m)^sha256 = "(\w+)"', run_file)
 
 
 def run_file_for(
@@ -120,6 +131,7 @@ def run_file_for(
     *,
     name: str = "",
     encoding: str = "",
+    column: str = "",
     model: str = "",
     stages: int = 0,
     rank: int = 0,
@@ -140,7 +152,7 @@ def run_file_for(
     pattern = str(Path(place).expanduser().absolute())
     name, cores = name or name_of(pattern), cores_available()
     if not model:
-        text = text_at(pattern, encoding)
+        text = text_at(pattern, encoding, column=column)
         return new_run(name, text.table, text.comments, text_bytes=text.bytes, cores=cores)
     from murmura.node.run.new_tuned import new_tuned_run
     from murmura.swarm.huggingface.chat import turns_of
@@ -161,7 +173,7 @@ def run_file_for(
         raise ConfigError(str(error)) from error
     if rank and not has_weights:
         raise ConfigError(f"{folder} has no weights, and adapters alone make no model")
-    text = text_at(pattern, encoding, turns=lambda: turns_of(folder))
+    text = text_at(pattern, encoding, column=column, turns=lambda: turns_of(folder))
     return new_tuned_run(
         *(name, text.table, text.comments, spec),
         has_weights=has_weights,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
+from pathlib import Path
 
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
+from murmura.node.cli.commands.new import kept_run_file
 from murmura.node.run.new import (
     BATCH,
     FLOPS_PER_CORE,
@@ -78,3 +81,14 @@ def test_one_machine_trains_it_in_some_hours() -> None:
 )
 def test_a_run_is_called_like_its_text(place: str, name: str) -> None:
     assert name_of(place) == name
+
+
+def test_a_kept_run_file_is_replaced_for_new_text_but_not_for_new_comments(tmp_path: Path) -> None:
+    text = tmp_path / "a.txt"
+    text.write_text("some text")
+    kept = kept_run_file(str(text), tmp_path / "texts")
+    edited = re.sub(r"(?m)^sha256.*", r"\g<0>  # another comment", kept.read_text())
+    kept.write_text(edited)
+    assert kept_run_file(str(text), kept.parent).read_text() == edited
+    text.write_text("other text")
+    assert kept_run_file(str(text), kept.parent).read_text() != edited

@@ -172,7 +172,7 @@ def test_rows_of_parquet_are_texts_too(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "raw", "says"),
     [
-        ("a.csv", b"id,body\n1,x\n", "no column 'text': name one with --column; it has id, body"),
+        ("a.csv", b"id,body\n1,x\n", "no column 'text'; it has id, body. Select one with `murmura new PATH --column NAME"),
         ("a.csv", b"id,text\n1,one, two\n", "3 cells in line 2, and 2 columns"),
         ("a.csv", b'id,text\n1,"one\n', "is no CSV in line 2"),
         ("a.jsonl", b'{"body": "x"}\n', "no column 'text'"),

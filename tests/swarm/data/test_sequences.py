@@ -127,7 +127,9 @@ def test_other_files_than_the_runs_are_refused_and_the_error_says_what_to_do(fol
     with pytest.raises(DataMismatchError, match="the Python version the run was made with") as here:
         read_run_text(spec)
     assert here.value.expected == "ab" * 32
-    with pytest.raises(DataMismatchError, match=r"point `data` \(or --data\)"):
+    with pytest.raises(
+        DataMismatchError, match=r"point the `data` setting \(`murmura run --data PATH`\)"
+    ):
         read_run_text(spec, path=str(folder))
 
 
