@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import difflib
 import importlib
 import json
 import os
@@ -15,34 +16,46 @@ from murmura.node import exit_codes
 from murmura.node.errors import ControlError, NodeError
 from murmura.protocols.shown import shown_lines
 
-COMMANDS: Final = {
-    "run": "Train: on a text of yours (run TEXT), in a run (--run FILE, --join INVITE), or as last time.",
-    "new": "Write a run file for a text of yours.",
-    "demo": "Train a small model on this machine with six nodes, killing some on the way.",
-    "status": "Say how the node on this machine, or any node in the world (--peer), is doing.",
-    "top": "Show many nodes in one table, from a machine that runs none.",
-    "peers": "List the peers this node is connected to.",
-    "bans": "List whom this node does not hear, why, and until when.",
-    "ban": "Do not hear a peer any more.",
-    "pardon": "Hear a banned peer again.",
-    "admit": "Let somebody into a run that is for certain people, or list them.",
-    "id": "Print this node's PeerID and addresses.",
-    "invite": "Print one line with which others can join the run.",
-    "drain": "Finish what is in flight, hand over, and stop the node.",
-    "pause": "Give the machine back for a while: hand over, free memory, keep the identity.",
-    "resume": "End a pause.",
-    "export": "Write the trained model as one safetensors file.",
-    "generate": "Let an exported model go on with some text.",
-    "checkpoints": "List, verify or export the checkpoints on this machine.",
-    "config": "Show or check the settings.",
-    "doctor": "Look for what could keep a node on this machine from working.",
-    "bench": "Measure in 30 seconds what this machine can do for a run.",
-    "plan": "Say what a run would take, with so many machines like this one, in each mode.",
-    "experts": "List the experts of a moe run, or draw how they are used.",
-    "help": "Print a chapter of the manual, such as run-file: every key of a run file.",
-    "version": "Print the version.",
+_GROUPS: Final = {
+    "Train": {
+        "run": "Start, join or resume a training run.",
+        "new": "Generate a run file for your text.",
+        "demo": "Run a fault-tolerance demo with several local nodes.",
+        "pause": "Pause training and free memory.",
+        "resume": "Resume a paused node.",
+        "drain": "Stop the node gracefully.",
+    },
+    "Monitor": {
+        "status": "Show the status of the local node or a remote one.",
+        "top": "Monitor several nodes in one table; needs no local node.",
+        "peers": "List connected peers.",
+        "experts": "List the experts of a mixture-of-experts run and their load.",
+        "id": "Print this node's peer ID and addresses.",
+    },
+    "Use the model": {
+        "export": "Export the trained model in safetensors format.",
+        "generate": "Generate text with an exported model.",
+        "checkpoints": "List, verify, export or delete local checkpoints.",
+    },
+    "Manage peers": {
+        "invite": "Print an invite that lets others join the run.",
+        "admit": "Show or edit the run's allowlist.",
+        "ban": "Ban a peer.",
+        "pardon": "Unban a peer.",
+        "bans": "List banned peers.",
+    },
+    "Set up and troubleshoot": {
+        "config": "Show or validate settings, run files and data.",
+        "doctor": "Diagnose problems with this machine and its network.",
+        "bench": "Benchmark this machine for a run.",
+        "plan": "Estimate a run's time, memory and traffic in each mode.",
+        "help": "Print a manual page, such as the run-file reference.",
+        "version": "Print the version.",
+    },
 }
-"""Name -> one line of help. Here, so that `murmura --help` imports no command."""
+COMMANDS: Final = {name: text for group in _GROUPS.values() for name, text in group.items()}
+"""Name -> summary. Kept here so that `murmura --help` imports no command."""
+ALIASES: Final = {"stop": "drain", "unban": "pardon"}
 
 
 class LazyGroup(click.Group):
@@ -52,6 +65,7 @@ class LazyGroup(click.Group):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        cmd_name = ALIASES.get(cmd_name, cmd_name)
         if cmd_name not in COMMANDS:
             return None
         module = importlib.import_module(f"murmura.node.cli.commands.{cmd_name}")
@@ -59,25 +73,48 @@ class LazyGroup(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(list(COMMANDS.items()))
+        labels = {name: f"{name}, {alias}" for alias, name in ALIASES.items()}
+        width = max(map(len, [*COMMANDS, *labels.values()]))
+        for heading, group in _GROUPS.items():
+            rows = [(labels.get(name, name).ljust(width), text) for name, text in group.items()]
+            with formatter.section(heading):
+                formatter.write_dl(rows)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args and args[0] not in COMMANDS and not args[0].startswith("-"):
-            ctx.fail(f"no command {args[0]!r}; known: {', '.join(COMMANDS)}")
+        names = [*COMMANDS, *ALIASES]
+        if args and args[0] not in names and not args[0].startswith("-"):
+            close = difflib.get_close_matches(args[0].lower(), names, n=1)
+            hint = f"Did you mean {close[0]!r}?" if close else f"Commands: {', '.join(names)}."
+            ctx.fail(f"No such command {args[0]!r}. {hint}")
         return super().resolve_command(ctx, args)
+
+
+def _print_version(ctx: click.Context, _param: click.Parameter, given: bool) -> None:
+    if given and not ctx.resilient_parsing:
+        from murmura.node.cli.commands.version import command
+
+        ctx.invoke(command, as_json=False)
+        ctx.exit()
 
 
 @click.group(
     cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="Exit codes: 0 healthy, 1 failed, 2 usage, 3 not running, 4 unhealthy, 69 unavailable, "
-    "74 left without writing all, 75 try again, 77 permission, 78 config. See `murmura help operations`.",
+    "74 stopped with unsaved state, 75 try again, 77 permission, 78 config. See `murmura help operations`.",
+)
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Print the version and exit.",
 )
 def murmura() -> None:
-    """Train one neural network together with others over the open internet."""
+    """Decentralized, fault-tolerant training of neural networks over the internet."""
 
 
 def run(arguments: Sequence[str]) -> int:

@@ -12,76 +12,104 @@ from typing import Any, NoReturn
 import click
 
 from murmura.node import exit_codes
-from murmura.node.host.config import KEYS, Effective, NodeConfig, flag_name, kind_of, load
+from murmura.node.cli.grouped import GroupedCommand, GroupedOption
+from murmura.node.host.config import Effective, NodeConfig, flag_name, kind_of, load
 from murmura.node.host.logs import flush_all
 
-_HELP = {
-    "run": "A run file: start that run, or take part in it.",
-    "join": "An invite, as `murmura invite` prints it.",
-    "new_swarm": "Start alone, even though other peers are known.",
-    "private": "Starting a run: only who has an invite may take part.",
-    "name": "What others see instead of this node's id, such as attic.",
-    "data": "Where the run's text is on this machine.",
-    "model": "The run's model on this machine: a folder that save_pretrained wrote, or a name on the Hugging Face hub.",
-    "share_text": "Give the run's text to whoever takes part, though the run is public.",
-    "fetch_max_mb": "Fetch no more than that of a run's model and text, in MB.",
-    "data_folders": "Where a fetched run may name its text; may be repeated.",
-    "host": "Host a stage of the model.",
-    "train": "Draw microbatches and drive them through the stages.",
-    "stage": "Host this stage and no other.",
-    "listen": "Address to listen on, a multiaddr; may be repeated.",
-    "announce": "Address to tell others instead of those found; may be repeated.",
-    "bootstrap": "Address to join through, besides the invite's; may be repeated.",
-    "device": "Where the model is computed: auto, cpu, cuda or cuda:1.",
-    "threads": "Compute threads (default: all cores but one).",
-    "nice": "0 takes an equal share of the machine, 19 what nobody else wants.",
-    "memory_max_mb": "Take no new work above this, in MB.",
-    "upload_mbit_s": "Bound on what is sent, in Mbit/s.",
-    "download_mbit_s": "Bound on what is received, in Mbit/s.",
-    "relay": "Carry connections between members that cannot dial each other.",
-    "port_map": "Ask the router for a port, so that others can dial this node.",
-    "isolated_after_s": "Seconds without a peer before everybody known is dialled again.",
-    "drain_s": "Seconds that leaving may take.",
-    "notices": "Whose notices that the machine ends to ask for: auto, off, aws, gcp or azure.",
-    "notices_address": "Where to ask for notices, when not at 169.254.169.254.",
-    "checkpoints": "Write checkpoints, and go on from them after a restart.",
-    "checkpoint_every_s": "Seconds between checkpoints, at least.",
-    "checkpoint_every_steps": "Steps between checkpoints, instead of seconds; the same at all nodes.",
-    "checkpoints_kept": "Checkpoints kept of each part.",
-    "checkpoints_kept_days": "Days after which old checkpoints are deleted.",
-    "schedule_hours": "Train in these hours only, like 22:00-07:00; may be repeated.",
-    "schedule_on_battery": "Train also while the machine runs on its battery.",
-    "schedule_idle_load": "Pause while other programs keep more cores than that busy.",
-    "http_listen": "Serve metrics, health and a page: a port of loopback, or IP:PORT.",
-    "http_hosts": "A name under which the page may be asked for; may be repeated.",
-    "transport_metrics_listen": "Serve the transport's own metrics, on loopback: a port.",
-    "state_dir": "Where identity and state are kept.",
-    "runtime_dir": "Where the control socket is.",
-    "log_level": "debug, info, warning or error.",
-    "log_format": "text or json.",
+_SETTINGS = {
+    "Run": {
+        "run": ("FILE", "Start or join the run defined by this run file."),
+        "join": ("INVITE", "Join a run with an invite from `murmura invite`."),
+        "private": ("", "When starting a run, require an invite to join it."),
+        "name": ("NAME", "Name shown to peers instead of this node's ID, e.g. attic."),
+        "new_swarm": ("", "Start a new swarm alone, ignoring known peers."),
+    },
+    "Data and model": {
+        "data": ("PATH", "Local path of the run's data."),
+        "model": (
+            "MODEL",
+            "The run's model: a save_pretrained directory or a Hugging Face Hub name.",
+        ),
+        "share_text": ("", "Send the training text to peers even if the run is public."),
+        "fetch_max_mb": ("MB", "Download limit for the run's model and text."),
+        "data_folders": ("DIR", "Directory in which a run fetched from peers may read text."),
+    },
+    "Compute": {
+        "device": ("DEVICE", "Compute device: auto, cpu, cuda or cuda:N."),
+        "threads": ("N", "Compute threads. [default: all cores but one]"),
+        "nice": ("N", "CPU niceness, from 0 (equal share) to 19 (idle time only)."),
+        "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
+    },
+    "Pipeline role": {
+        "host": ("", "Host a stage of the model."),
+        "train": ("", "Sample microbatches and send them through the stages."),
+        "stage": ("N", "Host only this stage."),
+    },
+    "Network": {
+        "listen": ("MULTIADDR", "Address to listen on."),
+        "announce": ("MULTIADDR", "Address to advertise instead of the detected ones."),
+        "bootstrap": ("MULTIADDR", "Peer to join through, in addition to the invite's."),
+        "upload_mbit_s": ("MBIT/S", "Upload bandwidth limit."),
+        "download_mbit_s": ("MBIT/S", "Download bandwidth limit."),
+        "relay": ("", "Relay traffic for members that cannot connect directly."),
+        "port_map": ("", "Ask the router to forward a port to this node (UPnP, NAT-PMP)."),
+        "isolated_after_s": ("SECONDS", "Redial all known peers after this long without one."),
+    },
+    "Checkpoints and recovery": {
+        "checkpoints": ("", "Save checkpoints and resume from them after a restart."),
+        "checkpoint_every_s": ("SECONDS", "Minimum time between checkpoints."),
+        "checkpoint_every_steps": ("N", "Save every N steps instead; use the same N on all nodes."),
+        "checkpoints_kept": ("N", "Checkpoints to keep for each part of the model."),
+        "checkpoints_kept_days": ("DAYS", "Delete older checkpoints, except the newest."),
+    },
+    "Schedule and shutdown": {
+        "schedule_hours": ("HH:MM-HH:MM", "Train only during these hours, e.g. 22:00-07:00."),
+        "schedule_on_battery": ("", "Train on battery power."),
+        "schedule_idle_load": ("CORES", "Pause while other programs use more cores than this."),
+        "drain_s": ("SECONDS", "Timeout for a graceful shutdown."),
+        "notices": (
+            "PROVIDER",
+            "Cloud provider to poll for preemption notices: auto, off, aws, gcp or azure.",
+        ),
+        "notices_address": ("URL", "Metadata server to poll instead of 169.254.169.254."),
+    },
+    "Monitoring": {
+        "http_listen": (
+            "[IP:]PORT",
+            "Serve metrics, health checks and the dashboard; IP defaults to loopback.",
+        ),
+        "http_hosts": ("NAME", "Additional host name that the dashboard accepts."),
+        "transport_metrics_listen": (
+            "PORT",
+            "Serve the transport's own metrics on this loopback port.",
+        ),
+        "log_level": ("LEVEL", "Log level: debug, info, warning or error."),
+        "log_format": ("FORMAT", "Log format: text or json."),
+    },
+    "Files": {
+        "state_dir": ("DIR", "Directory for the node's identity and state."),
+        "runtime_dir": ("DIR", "Directory for the control socket."),
+    },
 }
-
-
-_METAVARS = {"data_folders": "DIR", "http_hosts": "NAME", "schedule_hours": "HH:MM-HH:MM"}
-"""Of flags that may be repeated, where it is no address."""
+"""Help heading -> setting -> (metavar, help)."""
 
 
 def _flags(function: Callable[..., Any]) -> Callable[..., Any]:
-    defaults = NodeConfig()
-    for key in reversed(KEYS):
-        kind = kind_of(key)
-        name = flag_name(key)
-        default = getattr(defaults, key)
-        shown = "" if default in ("", None, (), False, True) else f" [default: {_text(default)}]"
-        common: dict[str, Any] = {"default": None, "help": _HELP[key] + shown}
-        if kind is bool:
-            option = click.option(f"{name}/--no-{name[2:]}", key, **common)
-        elif kind is tuple:
-            metavar = _METAVARS.get(key, "MULTIADDR")
-            option = click.option(name, key, multiple=True, metavar=metavar, **common)
-        else:
-            option = click.option(name, key, type=kind, metavar=kind.__name__.upper(), **common)
-        function = option(function)
+    """Add one option for each setting."""
+    for heading, settings in reversed(_SETTINGS.items()):
+        for key, (metavar, text) in reversed(settings.items()):
+            kind, name = kind_of(key), flag_name(key)
+            function = click.option(
+                f"{name}/--no-{name[2:]}" if kind is bool else name,
+                key,
+                cls=GroupedOption,
+                heading=heading,
+                type=str if kind is tuple else kind,
+                multiple=kind is tuple,
+                default=None,  # so that the environment and the settings file apply
+                metavar=metavar or None,
+                help=text + (" Repeatable." if kind is tuple else "") + _default_note(key),
+            )(function)
     return function
 
 
@@ -94,8 +122,11 @@ def _exit_now() -> NoReturn:
     os._exit(exit_codes.OK)
 
 
-def _text(default: Any) -> str:
-    return ", ".join(default) if isinstance(default, tuple) else str(default)
+def _default_note(key: str) -> str:
+    default = getattr(NodeConfig(), key)
+    if isinstance(default, tuple):
+        default = ", ".join(default)
+    return f" [default: {'on' if default is True else default}]" if default else ""
 
 
 def _on_text(effective: Effective, text: str) -> Effective:
@@ -115,17 +146,24 @@ def _on_text(effective: Effective, text: str) -> Effective:
     return dataclasses.replace(effective, config=changed)
 
 
-@click.command()
+@click.command(cls=GroupedCommand)
+@click.argument("text", default="")
+@_flags
 @click.option(
-    "--config", "config_file", metavar="FILE", help="A settings file other than the usual one."
+    "--config",
+    "config_file",
+    cls=GroupedOption,
+    heading="Files",
+    metavar="FILE",
+    help="Settings file to use instead of the default.",
 )
 @click.option(
     "--new-epoch",
+    cls=GroupedOption,
+    heading="Checkpoints and recovery",
     is_flag=True,
-    help="Of this start alone: go on from the disks of who is back, though a majority is missing.",
+    help="Resume from the available nodes' checkpoints without a quorum (this start only).",
 )
-@click.argument("text", default="")
-@_flags
 def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any) -> None:
     """Be a node, in the foreground, until SIGTERM or `murmura drain`.
 

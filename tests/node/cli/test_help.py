@@ -6,10 +6,12 @@ import re
 import subprocess
 from pathlib import Path
 
+import click
 import pytest
 
 from murmura.node import exit_codes
-from murmura.node.cli.entry import run
+from murmura.node.cli.entry import murmura, run
+from murmura.node.host.config import KEYS, flag_name
 
 ROOT = Path(__file__).parents[3]
 TOPICS = ROOT / "node/cli/topics"
@@ -45,3 +47,35 @@ def test_every_topic_is_a_link_and_every_topic_that_the_source_names_is_there() 
     named = set(re.findall("murmura help ([a-z-]+)", found))
     assert named
     assert named <= topics.keys()
+
+
+@pytest.mark.parametrize(("typo", "meant"), [("stauts", "status"), ("stp", "stop"), ("RUN", "run")])
+def test_a_typo_suggests_the_nearest_command(
+    typo: str, meant: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run([typo]) == exit_codes.USAGE
+    assert f"Did you mean {meant!r}?" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("alias", "name"), [("stop", "drain"), ("unban", "pardon")])
+def test_aliases_are_listed_and_resolve(
+    alias: str, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["--help"]) == exit_codes.OK
+    assert f"  {name}, {alias} " in capsys.readouterr().out
+    context = click.Context(murmura)
+    assert murmura.resolve_command(context, [alias])[1] is murmura.get_command(context, name)
+
+
+def test_the_version_flag_matches_the_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["--version"]) == run(["version"]) == exit_codes.OK
+    flag, command = capsys.readouterr().out.splitlines()
+    assert flag == command
+
+
+def test_run_lists_every_setting_once_under_a_heading(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["run", "--help"]) == exit_codes.OK
+    text = capsys.readouterr().out
+    listed = re.findall(r"(?m)^  (--[\w-]+)", text.partition("\nRun:\n")[2])
+    assert sorted(listed) == sorted([*map(flag_name, KEYS), "--config", "--new-epoch"])
+    assert "\nNetwork:\n  --listen MULTIADDR" in text

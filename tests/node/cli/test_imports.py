@@ -40,6 +40,8 @@ print(code, *sys.modules, file=sys.stderr)
         (["run", "--help"], 0),
         (["--help"], 0),
         (["version"], 0),
+        (["--version"], 0),
+        (["stop"], 3),
     ],
 )
 def test_local_commands_import_nothing_heavy(
