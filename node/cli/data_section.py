@@ -17,7 +17,7 @@ from murmura.swarm.data.text import read_text
 
 LEFT_OUT_SHOWN: Final = 20
 """Lines that still show the table on a screen; `--files` shows the rest."""
-_HINT: Final = "name a file, a folder or a glob that has text"
+_HINT: Final = "pass a file, directory or glob that contains text"
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,9 +138,9 @@ def comments_of(found: Documents, every_file: bool) -> Iterator[str]:
         for item in found.taken:
             yield f"  {item.sha256[:16]} {item.bytes:>10,}  {shown(item.name)}"
     if found.unused:
-        yield f"{_files(found.unused)} more are not used: the text is as long as bytes_max allows"
+        yield f"{_files(found.unused)} not used: the text has reached bytes_max"
     if found.left_out:
-        yield f"{_files(len(found.left_out))} left out:"
+        yield f"{_files(len(found.left_out))} skipped:"
         listed = found.left_out if every_file else found.left_out[:LEFT_OUT_SHOWN]
         for left in listed:
             yield f"  {shown(left.name)} {shown(left.cause)}"

@@ -20,11 +20,14 @@ def node_options(function: F) -> F:
     """Add --state-dir, --runtime-dir and --config: which of the nodes on this machine is meant."""
 
     @click.option(
-        "--state-dir", metavar="DIR", help="The node's state folder, as given to `murmura run`."
+        "--state-dir", metavar="DIR", help="The node's state directory, as passed to `murmura run`."
     )
-    @click.option("--runtime-dir", metavar="DIR", help="The folder of the node's control socket.")
+    @click.option("--runtime-dir", metavar="DIR", help="Directory of the node's control socket.")
     @click.option(
-        "--config", "config_file", metavar="FILE", help="A settings file other than the usual one."
+        "--config",
+        "config_file",
+        metavar="FILE",
+        help="Settings file to use instead of the default.",
     )
     @functools.wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
@@ -35,7 +38,9 @@ def node_options(function: F) -> F:
 
 def json_option(function: F) -> F:
     """Add --json: one object on stdout, nothing else there."""
-    return click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")(function)
+    return click.option(
+        "--json", "as_json", is_flag=True, help="Print the result as one JSON object."
+    )(function)
 
 
 def text_options(function: F) -> F:

@@ -55,7 +55,7 @@ def examine(effective: Effective) -> Iterator[Finding]:
     """Yield one finding per check. Starts nothing; makes the node's folders, as `murmura run` would."""
     config, paths = effective.config, effective.paths
     yield _try("folders", lambda: f"state in {paths.state_dir}", paths.prepare)
-    yield _try("disk", lambda: "takes what is written", lambda: _write_something(paths.state_dir))
+    yield _try("disk", lambda: "writable", lambda: _write_something(paths.state_dir))
     yield _try("processes", lambda: "can be started", _start_something)
     yield _try("identity", lambda: _identity(effective))
     yield _try("transport", lambda: str(find_p2pd()))
@@ -95,7 +95,7 @@ def _try(name: str, say: Callable[[], str], check: Callable[[], object] = lambda
 def _identity(effective: Effective) -> str:
     path = effective.paths.identity
     if not path.exists():
-        return "none yet; the first start makes one"
+        return "none yet; created on first start"
     return str(Identity.load(path).peer_id)
 
 
@@ -175,7 +175,7 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
     free = shutil.disk_usage(paths.state_dir).free
     largest = max((part.memory_bytes for part in forecasts(spec)), default=0) if spec else 0
     wanted = max(DISK_FREE_MIN_BYTES, (config.checkpoints_kept + 1) * largest)
-    hint = f"make room, keep fewer with `checkpoints_kept`, or use another disk with --state-dir; {wanted >> 20} MB are wanted"
+    hint = f"free disk space, lower `checkpoints_kept`, or use another disk with --state-dir; {wanted >> 20} MB are needed"
     taken = sum(map(checkpoint_bytes, paths.state_dir.glob("runs/*")))
     said = f"{free >> 20} MB are free"
     if taken:
@@ -195,7 +195,7 @@ def _network(listen: Sequence[str]) -> Finding:
                 return Finding("network", True, f"reached from {probe.getsockname()[0]}")
         except OSError as error:
             problem = problem or str(error.strerror)
-    hint = "without one nobody can join through this node's invite, and it can join nobody"
+    hint = "without a network route this node can neither join peers nor accept them"
     return Finding("network", False, problem, hint)
 
 
@@ -236,6 +236,6 @@ def _memory() -> Finding:
     for line in Path("/proc/meminfo").read_text().splitlines():
         if line.startswith("MemAvailable:"):
             available = min(int(line.split()[1]) << 10, memory_limit_bytes() or math.inf)
-            detail = f"{int(available) >> 20} MB available, {cores_available()} processors"
+            detail = f"{int(available) >> 20} MB available, {cores_available()} CPU cores"
             return Finding("memory", available >= MEMORY_MIN_BYTES, detail, "close other programs")
     return Finding("memory", True, "unknown")

@@ -23,7 +23,7 @@ def from_outside(status: Mapping[str, Any]) -> Iterator[Finding]:
     elif way is not None:
         yield Finding("reachable", True, way)
     elif not network["peers"] and only_at_home(addresses):
-        detail = "only from this house: none of its addresses is public"
+        detail = "only from the local network: the node has no public address"
         yield Finding("reachable", False, detail, what_to_do(addresses))
 
 

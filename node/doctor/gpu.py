@@ -22,15 +22,13 @@ def find_gpus(driver: Path = _DRIVER, torch_version: str | None = None) -> Findi
     """
     found = [name for path in sorted(driver.glob("*/information")) if (name := _model(path))]
     if not found:
-        return Finding("gpu", True, "none; models are computed on the processor")
+        return Finding("gpu", True, "none; training uses the CPU")
     names = ", ".join(found)
     version = _torch_version() if torch_version is None else torch_version
     if version and not _BUILT_FOR.search(version):
-        line = "pytorch.org shows the line that installs it for CUDA"
-        return Finding(
-            "gpu", True, f"{names}, not used: this torch is for the processor alone; {line}"
-        )
-    return Finding("gpu", True, f"{names}; computes the model, but not in mode moe")
+        line = "see pytorch.org to install a CUDA build"
+        return Finding("gpu", True, f"{names}, not used: this PyTorch build is CPU-only; {line}")
+    return Finding("gpu", True, f"{names}; used for training, except in moe mode")
 
 
 def _model(path: Path) -> str:

@@ -60,7 +60,7 @@ def dials(addresses: list[str]) -> Iterator[tuple[str, Finding]]:
         try:
             socket.create_connection((parts[2], int(parts[4])), timeout=_DIAL_S).close()
         except (OSError, ValueError) as error:
-            hint = "any other address that answers is enough; is a firewall in the way?"
+            hint = "check for a firewall; one reachable address is enough"
             yield address, Finding(f"peer {address}", False, str(error), hint)
         else:
             yield address, Finding(f"peer {address}", True, "answers")
@@ -81,7 +81,7 @@ def second_time(
         yield from _compared(status, compare_clock=compare_clock)
         return
     if problem:
-        hint = "peers that can be dialled once and not again are behind a NAT, or refuse strangers"
+        hint = "a peer that refuses a second connection is behind a NAT or rejects non-members"
         yield Finding("reached a second time", False, problem, hint)
 
 
@@ -95,5 +95,10 @@ def _compared(status: Mapping[str, Any], *, compare_clock: bool) -> Iterator[Fin
 
 
 def _clock(skew_s: float) -> Finding:
-    off = f"{skew_s:+.1f} s against peers"
-    return Finding("clock", abs(skew_s) <= SKEW_MAX_S, off, "set it, best by NTP: `timedatectl`")
+    off = f"{skew_s:+.1f} s relative to peers"
+    return Finding(
+        "clock",
+        abs(skew_s) <= SKEW_MAX_S,
+        off,
+        "synchronize the clock, preferably with NTP: `timedatectl`",
+    )

@@ -185,9 +185,9 @@ def _check_http_address(name: str, text: str) -> None:
     except ValueError as error:
         raise SchemaError(name, str(error)) from error
     if name == "transport_metrics_listen" and not address.is_loopback:
-        raise SchemaError(name, "must be an address of loopback: p2pd serves its profiler there")
+        raise SchemaError(name, "must be a loopback address: p2pd serves its profiler there")
     if name == "transport_metrics_listen" and not address.port:
-        raise SchemaError(name, "must name a port: p2pd does not say which one it took")
+        raise SchemaError(name, "must be a fixed port: p2pd does not report the port it picks")
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,8 +274,8 @@ def _file_layer(file: TomlFile | None) -> Iterable[tuple[str, dict[str, Any]]]:
     for key, value in file.data.items():
         if isinstance(value, dict):
             raise ConfigError(
-                f"{file.where(key)}: the settings stand in no table, and here begins [{key}]",
-                "leave that line away; what a run says stands in the run file",
+                f"{file.where(key)}: unexpected table [{key}]; settings are top-level keys",
+                "remove that line; a run's tables belong in the run file",
             )
         if key not in KEYS:
             raise ConfigError(f"{file.where(key)}: unknown key {key!r}", _suggest(key, KEYS))

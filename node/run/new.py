@@ -82,30 +82,30 @@ def new_run(
     steps = max(STEPS_MIN, round(steps_for(size, text_bytes, cores), -2))
     return f"""\
 {head_of(name, data, comments)}
-[model]               # {size.parameters / 1e6:.1f} million numbers
+[model]               # {size.parameters / 1e6:.1f} million parameters
 layers = {size.layers}
 width = {size.width}
 heads = {size.heads}
-context = {_CONTEXT}         # letters that it sees at once
+context = {_CONTEXT}         # sequence length in bytes
 
 [training]
-batch = {BATCH}            # sequences that each machine takes per step
-steps = {steps}          # more machines learn more in as many steps
-evaluate_every = {max(10, steps // 40)}   # steps between looks at text that is never trained on
+batch = {BATCH}            # sequences per step on each node
+steps = {steps}          # more nodes train on more data in the same number of steps
+evaluate_every = {max(10, steps // 40)}   # steps between evaluations of the validation loss
 
 [optimizer]
 lr = {0.003 if size.width <= 128 else 0.001}
 warmup_steps = {min(100, steps // 10)}
 
 [collective]
-local_steps = 30      # between two averages
-codec = "e3m0"        # four bits for each number that is sent: an average takes {size.parameters / 2e6:.1f} MB
+local_steps = 30      # steps between averaging rounds
+codec = "e3m0"        # 4-bit quantization: {size.parameters / 2e6:.1f} MB per averaging round
 """
 
 
 _MODES: Final = {
-    "collective": "each machine has the whole model, trains alone, and averages with the others every few steps",
-    "pipeline": "the model is cut in stages, and each machine holds one of them",
+    "collective": "each node trains a full copy of the model and periodically averages with its peers",
+    "pipeline": "the model is split into stages, and each node hosts one",
 }
 
 
@@ -118,7 +118,7 @@ def head_of(
     table += "".join(f"\n[data.{key}]\n{_lines(value)}" for key, value in tables.items())
     above = "".join(f"# {line}\n" for line in comments)
     return f"""\
-# Everything that peers of this run agree on; its hash is the run's id. `murmura help run-file` explains every key.
+# Settings shared by all peers; their hash is the run ID. See `murmura help run-file` for the keys.
 name = {toml(name)}
 mode = {toml(mode)}   # {_MODES[mode]}
 

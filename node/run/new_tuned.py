@@ -41,25 +41,25 @@ def new_tuned_run(
     in_time = HOURS * 3600 * cores * FLOPS_PER_CORE / work
     steps = max(STEPS_MIN, int(min(passes * text_bytes / _BYTES_PER_TOKEN, in_time) / per_step))
     takes_s = steps * per_step / in_time * HOURS * 3600
-    origin = "goes on from the weights there" if has_weights else "begins with weights of its own"
+    origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     mode = "pipeline" if stages else "collective"
     return f"""\
 {head_of(name, data, comments, mode=mode)}
-[model]               # {model.parameters / 1e6:,.1f} million numbers; {origin}
+[model]               # {model.parameters / 1e6:,.1f} million parameters; {origin}
 kind = "huggingface"
-folder = {toml(model.folder)}   # on this machine; no part of the run
-sha256 = {toml(model.sha256)}   # of config, tokenizer and weights
+folder = {toml(model.folder)}   # local path; does not affect the run ID
+sha256 = {toml(model.sha256)}   # hash of the config, tokenizer and weights
 parameters = {model.parameters}
 layers = {model.layers}
 width = {model.width}
 vocabulary = {model.vocabulary}
-tied = {toml(model.tied)}          # {"embedding and output are one matrix" if model.tied else "embedding and output are a matrix each"}
-context = {model.context}         # tokens in a training sequence
+tied = {toml(model.tied)}          # {"input and output embeddings share weights" if model.tied else "input and output embeddings are separate"}
+context = {model.context}         # sequence length in tokens
 {_adapters(model)}
 [training]
-batch = {BATCH}             # sequences per step{"" if stages else " of each machine"}
-steps = {steps}           # {duration(takes_s)} or so on a machine like this one; more machines learn more in as many steps
-evaluate_every = {max(10, steps // 20)}   # steps between looks at text that is never trained on
+batch = {BATCH}             # sequences per step{"" if stages else " on each node"}
+steps = {steps}           # about {duration(takes_s)} on this machine; more nodes {"finish sooner" if stages else "train on more data in the same number of steps"}
+evaluate_every = {max(10, steps // 20)}   # steps between evaluations of the validation loss
 
 [optimizer]
 lr = {1e-3 if model.lora or not has_weights else 1e-4}
@@ -73,7 +73,7 @@ def _adapters(model: HuggingFaceSpec) -> str:
     if model.lora is None:
         return ""
     return f"""
-[model.lora]          # the model stays as it is: small matrices beside its own are trained
+[model.lora]          # the base model is frozen; only low-rank adapters are trained
 rank = {model.lora.rank}
 alpha = {model.lora.alpha}
 targets = {toml(model.lora.targets)}
@@ -83,17 +83,17 @@ targets = {toml(model.lora.targets)}
 def _collective(model: HuggingFaceSpec) -> str:
     return f"""\
 [collective]
-local_steps = 30      # between two averages
-codec = "e3m0"        # four bits for each number that is sent: an average takes {model.parameters * model.trained_share / 2e6:,.1f} MB
+local_steps = 30      # steps between averaging rounds
+codec = "e3m0"        # 4-bit quantization: {model.parameters * model.trained_share / 2e6:,.1f} MB per averaging round
 """
 
 
 def _pipeline(stages: int) -> str:
     return f"""\
 [pipeline]
-stages = {stages}            # so many machines are needed, and more make it faster
-microbatches = {BATCH}      # a step's sequences are dealt out in so many parts
-direct = true         # machines send each other what they compute, not all through one
-rebalance_s = 300     # so often machines may move to the part of the model that holds the others up
-# activations = "int8"  # a quarter of the bytes between machines; "bfloat16" is half
+stages = {stages}            # minimum number of nodes; more nodes increase throughput
+microbatches = {BATCH}      # microbatches per step
+direct = true         # stages exchange activations directly instead of through one node
+rebalance_s = 300     # how often nodes may move to the slowest stage, in seconds
+# activations = "int8"  # reduces activation traffic to a quarter; "bfloat16" halves it
 """

@@ -45,7 +45,7 @@ def chat_texts(stream: TextIO, form: Format, turns: TurnsSpec) -> Iterator[str]:
             break
     if not lines.used:
         raise UnreadableError(
-            "has no conversations: a row needs `messages`, or a question and an answer under these names"
+            "has no conversations: a row needs `messages`, or `question` and `answer` columns"
         )
 
 
@@ -59,7 +59,9 @@ def _rows(lines: Lines, form: Format) -> Iterator[Any]:
             header, rows = csv_rows(lines, *ANSWERS)
             yield from (dict(zip(header, row, strict=False)) for row in rows)
         case _:
-            raise UnreadableError("is no table: conversations are read from .jsonl, .json and .csv")
+            raise UnreadableError(
+                "is not a table: conversations are read from .jsonl, .json and .csv"
+            )
 
 
 def conversation_in(row: Any) -> list[tuple[Role, str]]:

@@ -98,7 +98,7 @@ def read_documents(
       into: takes the text, so that no more than one file's is in memory. Its OSError is the caller's.
     """
     if not pattern.strip():
-        raise DataError("an empty pattern names no text: name a file, a folder or a glob")
+        raise DataError("empty pattern: pass a file, directory or glob")
     text_max = None if memory_max_bytes is None else memory_max_bytes // MEMORY_SHARE
     files = deque(_ordered(files_of(taken_literally(pattern))))
     pieces: list[bytes] = []
@@ -204,17 +204,17 @@ def _decoded(
 
 def _undecoded(problem: UnicodeDecodeError, encodings: tuple[str, ...]) -> str:
     if encodings[0] != "utf-8":
-        return f"is marked as {encodings[0].upper()} and is none: {problem.reason}"
+        return f"is marked as {encodings[0].upper()} but cannot be decoded: {problem.reason}"
     if len(encodings) > 1:
         return f"is neither UTF-8 nor {encodings[1]}"
     ways = ways_to_read(problem.object, problem.start)
-    return f"is not UTF-8: {ENCODING_HINT}" + (f"; a word of it is {ways}" if ways else "")
+    return f"is not UTF-8: {ENCODING_HINT}" + (f"; a sample word reads {ways}" if ways else "")
 
 
 def _plain(stream: io.TextIOWrapper) -> Iterator[str]:
     while block := stream.read(_BLOCK):
         if "\0" in block:
-            raise UnreadableError("is no text: it has zero bytes")
+            raise UnreadableError("is not text: it contains NUL bytes")
         yield block
 
 

@@ -22,26 +22,28 @@ _PARQUET: Final = b"PAR1\x15"
 _MARKUP: Final = ("<!doctype html", "<html")
 
 _REFUSED_STARTS: Final = (
-    (b"{\\rtf", "is RTF, which is not read: save it as .docx or as text"),
+    (b"{\\rtf", "is RTF, which is not supported: save it as .docx or as text"),
     (
         b"\xd0\xcf\x11\xe0",
-        "is of an old Office format, which is not read: save it as .docx or as text",
+        "is in an old Office format, which is not supported: save it as .docx or as text",
     ),
-    (b"BZh91AY&SY", "is packed with bzip2: unpack it first"),
-    (b"\xfd7zXZ", "is packed with xz: unpack it first"),
-    (b"\x28\xb5\x2f\xfd", "is packed with zstd: unpack it first"),
+    (b"BZh91AY&SY", "is compressed with bzip2: unpack it first"),
+    (b"\xfd7zXZ", "is compressed with xz: unpack it first"),
+    (b"\x28\xb5\x2f\xfd", "is compressed with zstd: unpack it first"),
     (b"7z\xbc\xaf", "is an archive: unpack it first"),
     (b"Rar!\x1a", "is an archive: unpack it first"),
-    (_GZIP, "is packed twice: unpack it first"),
+    (_GZIP, "is compressed twice: unpack it first"),
 )
 _REFUSED_NAMES: Final = {
     **dict.fromkeys((".xlsx", ".ods"), "is a spreadsheet: save it as .csv"),
     **dict.fromkeys(
-        (".odt", ".epub", ".pptx", ".pages"), "is not read: save it as .docx or as text"
+        (".odt", ".epub", ".pptx", ".pages"), "is not supported: save it as .docx or as text"
     ),
     **dict.fromkeys((".xml", ".svg", ".fb2"), "is XML, whose markup is not text: save it as text"),
-    **dict.fromkeys((".eml", ".mbox", ".mht", ".mhtml"), "is mail with its codes: save it as text"),
-    **dict.fromkeys((".json", ".ipynb"), "is one JSON value: save it as .jsonl, one object a line"),
+    **dict.fromkeys((".eml", ".mbox", ".mht", ".mhtml"), "is MIME-encoded mail: save it as text"),
+    **dict.fromkeys(
+        (".json", ".ipynb"), "is one JSON value: save it as .jsonl, one object per line"
+    ),
     **dict.fromkeys((".tar", ".zip"), "is an archive: unpack it first"),
 }
 _BY_NAME: Final[dict[str, Format]] = {
@@ -97,7 +99,7 @@ def _text_format(ending: str, head: bytes) -> Format:
     encoding = encodings_of(head)[0]
     start = head.decode(encoding, "ignore")
     if "\0" in start:
-        raise UnreadableError("is no text: it has zero bytes")
+        raise UnreadableError("is not text: it contains NUL bytes")
     if ending in _BY_NAME:
         return _BY_NAME[ending]
     start = start.lstrip().lower()

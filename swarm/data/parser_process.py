@@ -107,7 +107,7 @@ class Parser:
 def _last_words(code: int) -> str:
     if code == -signal.SIGPROF:
         return f"takes more than {FILE_CPU_S / 60:.0f} minutes to read"
-    return f"ended the program that reads it (code {code}): it is damaged, or takes more than {MEMORY_MAX >> 30} GiB"
+    return f"crashed the parser (code {code}): it is damaged, or takes more than {MEMORY_MAX >> 30} GiB"
 
 
 def _read_frame(stream: IO[bytes]) -> tuple[bytes, bytes] | None:

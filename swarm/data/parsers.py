@@ -96,7 +96,7 @@ def read_docx(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
             name for name in archive.namelist() if re.fullmatch(r"word/document\d*\.xml", name)
         ]
         if not names:
-            raise UnreadableError("is no Word document, though it is called one")
+            raise UnreadableError("is not a Word document, despite its extension")
         reader = _WordReader()
         with archive.open(min(names)) as body:
             while block := body.read(_BLOCK):
@@ -134,7 +134,7 @@ class _WordReader:
         except expat.ExpatError as error:
             raise UnreadableError(f"is damaged: {error}") from error
         if self._fed - max(self._parser.CurrentByteIndex, 0) > _TOKEN_MAX:
-            raise UnreadableError("is no Word document: its XML has no end")
+            raise UnreadableError("is not a Word document: its XML has no end")
         text = "".join(self._pieces)
         self._pieces.clear()
         self._used += len(text)
@@ -162,7 +162,7 @@ class _WordReader:
 
     def _doctype(self, *_: Any) -> None:
         # Word writes none. With one come entities, which can grow without end or name other files.
-        raise UnreadableError("is no Word document: it declares entities")
+        raise UnreadableError("is not a Word document: it declares entities")
 
 
 def _check_archive(file: BinaryIO) -> None:
@@ -174,7 +174,7 @@ def _check_archive(file: BinaryIO) -> None:
     if at < 0 or len(end) < at + 22:
         raise UnreadableError("is damaged or cut off")
     if struct.unpack_from("<L", end, at + 12)[0] > _ARCHIVE_LIST_MAX:
-        raise UnreadableError("is no Word document: it has too many parts")
+        raise UnreadableError("is not a Word document: it has too many parts")
     file.seek(0)
 
 
@@ -188,7 +188,7 @@ def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     try:
         reader = pypdf.PdfReader(file)
         if reader.is_encrypted and not reader.decrypt(""):
-            raise UnreadableError("wants a password: save it without one")
+            raise UnreadableError("is password-protected: save it without a password")
         blank = True
         for page in reader.pages:
             text = page.extract_text().replace("\0", "").strip()
@@ -198,9 +198,7 @@ def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     except PyPdfError as error:
         raise UnreadableError(f"is damaged: {error}") from error
     if blank:
-        raise UnreadableError(
-            "has pictures of pages and no text: a program for text recognition adds it"
-        )
+        raise UnreadableError("has only scanned pages and no text: run OCR on it first")
 
 
 def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:

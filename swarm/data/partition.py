@@ -42,7 +42,7 @@ def partition(
     """
     if len(labels) < partitions:
         raise DataError(
-            f"{len(labels)} samples cannot be cut in {partitions} partitions that are not empty; "
+            f"{len(labels)} samples cannot be split into {partitions} non-empty partitions; "
             "choose a smaller data.partitions"
         )
     rng = random.Random(f"murmura partitions:{seed}:{partitions}")

@@ -71,7 +71,7 @@ class Dataset:
         if min(held_out_tokens, len(self.training_range)) <= self._context:
             unit = "bytes" if self._dtype == "uint8" else "tokens"
             raise DataError(
-                f"{len(text)} {unit} of text are too few: the held-out part ({held_out_tokens} {unit}) and the rest "
+                f"{len(text)} {unit} of text are too few: the validation split ({held_out_tokens} {unit}) and the training split "
                 f"must each be longer than model.context ({self._context})"
             )
 

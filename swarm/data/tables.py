@@ -60,11 +60,11 @@ def _rows(
             if any(cell.strip() for cell in row[columns:]):
                 raise UnreadableError(
                     f"has {len(row)} cells in line {lines.number}, and {columns} columns: a text with"
-                    f" {delimiter!r} in it must stand in quotes"
+                    f" {delimiter!r} in it must be quoted"
                 )
             yield row
     except csv.Error as error:
-        raise UnreadableError(f"is no CSV in line {lines.number}: {error}") from error
+        raise UnreadableError(f"is not valid CSV in line {lines.number}: {error}") from error
 
 
 def jsonl_texts(stream: TextIO, column: str) -> Iterator[str]:
@@ -95,7 +95,7 @@ def jsonl_rows(lines: Lines) -> Iterator[Any]:
             yield json.loads(line)
         except (ValueError, RecursionError) as error:
             problem = getattr(error, "msg", error)  # without the place: it counts lines of this one
-            raise UnreadableError(f"is no JSON in line {lines.number}: {problem}") from error
+            raise UnreadableError(f"is not valid JSON in line {lines.number}: {problem}") from error
 
 
 def json_rows(lines: Lines) -> Iterator[Any]:
@@ -116,7 +116,7 @@ def json_rows(lines: Lines) -> Iterator[Any]:
         if len(text) > LINE_MAX:
             break
     if text.strip(" \t\r\n]"):
-        raise UnreadableError("is no JSON list whose items are objects, or is cut off")
+        raise UnreadableError("is not a JSON list of objects, or is truncated")
 
 
 def no_column(column: str, names: Iterable[str]) -> UnreadableError:

@@ -63,7 +63,7 @@ def read_text(pattern: str, *, bytes_max: int, memory_max_bytes: int | None = No
       memory_max_bytes: what this node may take in all. Text is in memory twice while it is put together, and may take half.
     """
     if not pattern.strip():
-        raise DataError("an empty pattern names no text: name a file, a folder or a glob")
+        raise DataError("empty pattern: pass a file, directory or glob")
     text_max = None if memory_max_bytes is None else memory_max_bytes // MEMORY_SHARE
     digest = hashlib.sha256()
     pieces: list[bytes] = []

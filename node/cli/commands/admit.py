@@ -12,7 +12,7 @@ from murmura.protocols.shown import shown
 
 @click.command()
 @click.argument("peer", default="")
-@click.option("--remove", is_flag=True, help="Let PEER in no more.")
+@click.option("--remove", is_flag=True, help="Remove PEER from the allowlist.")
 @json_option
 @node_options
 def command(
@@ -24,10 +24,13 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """Let PEER into a run that is for certain people; without PEER, list them, and who would like to take part.
+    """Add PEER to the run's allowlist.
 
-    Only the owner's node can, which the run file names: `murmura new TEXT --guests` writes such a file. PEER is an id, or its
-    last eight characters.
+    Without PEER, list the owner, the admitted peers ("guest") and those waiting for admission
+    ("knocking"). PEER is a peer ID or its last eight characters.
+
+    Only the owner named in the run file can edit the allowlist. Create such a run with `murmura
+    new TEXT --guests`.
     """
     if remove and not peer:
         raise click.UsageError("--remove needs a PEER")
@@ -36,9 +39,9 @@ def command(
     if as_json:
         print_json(answer)
     elif peer:
-        click.echo(f"{'let in no more' if remove else 'let in'}: {answer['peer_id']}")
+        click.echo(f"{'removed' if remove else 'admitted'}: {answer['peer_id']}")
     elif answer["owner"] is None:
-        click.echo("whoever has an invite may take part")
+        click.echo("this run has no allowlist: anyone with an invite can join")
     else:
         click.echo(f"owner     {answer['owner']}")
         _list("guest", answer["guests"])

@@ -10,8 +10,10 @@ from murmura.node.cli.options import connect, json_option, node_options, print_j
 
 @click.command()
 @click.argument("peer")
-@click.option("--for", "span", metavar="TIME", help="End by itself after 2h, 7d; else after 30d.")
-@click.option("--reason", default="", help="For `murmura bans`.")
+@click.option(
+    "--for", "span", metavar="DURATION", help="Length of the ban, e.g. 2h or 7d. [default: 30d]"
+)
+@click.option("--reason", default="", help="Reason to show in `murmura bans`.")
 @json_option
 @node_options
 def command(
@@ -24,9 +26,10 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """Hang up on PEER, and do not hear it any more; what others do is theirs to decide.
+    """Ban PEER: disconnect it and ignore its messages.
 
-    PEER is an id of `murmura peers`, or the name or the last eight characters that `murmura status` shows.
+    The ban applies to this node only. PEER is an ID from `murmura peers`, or the name or last
+    eight characters shown by `murmura status`.
     """
     try:
         params = {} if span is None else {"for_s": seconds_of(span)}

@@ -14,15 +14,18 @@ from murmura.protocols.shown import shown
 def command(
     *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> None:
-    """List the peers that this node does not hear: neither called nor answered, whatever they say."""
+    """List banned peers, with the reason and expiry of each ban.
+
+    This node neither contacts nor answers a banned peer.
+    """
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("bans")
     if as_json:
         print_json(answer)
         return
     if not answer["bans"]:
-        click.echo("nobody is banned")
+        click.echo("no banned peers")
     for ban in answer["bans"]:
         name = f" ({shown(ban['name'])})" if ban["name"] else ""
-        why = shown(ban["reason"]) or "by hand"
+        why = shown(ban["reason"]) or "banned manually"
         click.echo(f"{ban['peer_id']}{name} until {ban['until']}: {why}")

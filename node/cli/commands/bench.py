@@ -17,10 +17,22 @@ from murmura.protocols.shown import shown
 
 @click.command()
 @click.argument("run_file", required=False, type=click.Path(dir_okay=False))
-@click.option("--seconds", default=30.0, type=click.FloatRange(1.0, 600.0), help="In all.")
-@click.option("--threads", type=click.IntRange(1, 1024), help="As given to `murmura run`.")
-@click.option("--device", help="As given to `murmura run`.")
-@click.option("--data", metavar="PATH", help="Where the run's data is on this machine.")
+@click.option(
+    "--seconds",
+    default=30.0,
+    type=click.FloatRange(1.0, 600.0),
+    metavar="SECONDS",
+    show_default=True,
+    help="Total benchmark time.",
+)
+@click.option(
+    "--threads",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="Compute threads, as for `murmura run`.",
+)
+@click.option("--device", metavar="DEVICE", help="Compute device: auto, cpu, cuda or cuda:N.")
+@click.option("--data", metavar="PATH", help="Local path of the run's data.")
 @json_option
 @node_options
 def command(
@@ -35,7 +47,10 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> int:
-    """Measure what this machine can do for the run in RUN_FILE, or the one in the settings. Starts no node."""
+    """Benchmark this machine for the run in RUN_FILE, without starting a node.
+
+    RUN_FILE defaults to the run in the settings.
+    """
     from murmura.node.host.config import load
     from murmura.node.run.bench import measure
     from murmura.node.run.membership import resolve
@@ -54,7 +69,8 @@ def command(
     run = resolve(config, paths).spec
     if run is None:
         raise ConfigError(
-            "this run has not been fetched from a peer yet", "name its run file, or join it first"
+            "this run has not been fetched from a peer yet",
+            "pass its run file, or join the run first",
         )
     if not as_json:
         click.echo(f"{shown(run.name)}, {run.mode}, on {config.compute_threads} threads")

@@ -16,11 +16,11 @@ from murmura.protocols.shown import shown
 
 @click.group()
 def command() -> None:
-    """Show or check the settings."""
+    """Show or validate settings, run files and data."""
 
 
 @command.command()
-@click.option("--effective", is_flag=True, help="Say also where each value comes from.")
+@click.option("--effective", is_flag=True, help="Also show where each value comes from.")
 @json_option
 @node_options
 def show(*, effective: bool, as_json: bool, **which: str | None) -> None:
@@ -45,7 +45,10 @@ def show(*, effective: bool, as_json: bool, **which: str | None) -> None:
 @json_option
 @node_options
 def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
-    """Check the settings, RUN_FILE when it is named, and its text; exit 78 when something is wrong."""
+    """Validate the settings and, if given, RUN_FILE and its data.
+
+    Exits with code 78 if anything is invalid.
+    """
     loaded = _load(**which)
     lines: list[str] = []
     report: dict[str, Any] = {"schema_version": 1, "ok": True}
@@ -75,7 +78,7 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
         lines = [*warned, *began, *forecast_lines(spec, loaded.config)]
         report["nodes_to_start"] = nodes = info_of(spec.mode).nodes_to_start(spec)
         if nodes > 1:
-            lines.append(f"training begins when {nodes} nodes are here, this one included")
+            lines.append(f"training starts once {nodes} nodes have joined, including this one")
         report["start"] = began
         report["forecast"] = [asdict(part) for part in forecasts(spec)]
     if loaded.config.join:
@@ -84,21 +87,28 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
         print_json(report)
     else:
         named = f"; run {shown(report['run_name'])} is {report['run_id']}" if chosen else ""
-        click.echo(f"the settings are right{named}")
+        click.echo(f"the settings are valid{named}")
         for line in lines:
             click.echo(shown(line))
 
 
 @command.command()
 @click.argument("pattern")
-@click.option("--bytes-max", type=int, default=None, help="Use at most so much text.")
+@click.option(
+    "--bytes-max", type=int, default=None, metavar="BYTES", help="Maximum amount of text to use."
+)
 @click.option(
     "--kind",
     type=click.Choice(["documents", "text"]),
-    help="documents: the text of .docx, .html, .pdf, tables, any encoding; text: files byte by byte.",
+    help="documents: extract text from .docx, .html, .pdf, tables and any encoding; text: read raw bytes.",
 )
 @text_options
-@click.option("--files", "every_file", is_flag=True, help="List what each file gives, to compare.")
+@click.option(
+    "--files",
+    "every_file",
+    is_flag=True,
+    help="List each file's text size and hash, to compare copies.",
+)
 def data(
     *,
     pattern: str,
@@ -108,9 +118,9 @@ def data(
     column: str,
     every_file: bool,
 ) -> None:
-    """Print the [data] section of a run file for PATTERN: a file, a folder or a glob.
+    """Print the [data] section of a run file for PATTERN: a file, directory or glob.
 
-    Above it stands what is read there, and what is left out and why.
+    Comments above the section report what was read, and which files were skipped and why.
     """
     from murmura.node.cli.data_section import documents_section, is_plain, text_section
 

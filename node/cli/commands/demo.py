@@ -17,39 +17,43 @@ from murmura.node.cli.options import json_option
     type=click.Choice(["pipeline", "gossip", "collective", "moe"]),
     default="pipeline",
     show_default=True,
-    help="How the nodes train together.",
+    help="Training mode.",
 )
-@click.option("--data", metavar="PATH", default="", help="Train on this text file or folder.")
+@click.option("--data", metavar="PATH", default="", help="Train on this text file or directory.")
 @click.option(
     "--dtype",
     type=click.Choice(["float32", "float64"]),
     default="float32",
     show_default=True,
-    help="In float64 the swarm and one process must agree to 1e-9.",
+    help="Precision. In float64 the swarm must match single-process training to 1e-9.",
 )
 @click.option(
-    "--steps", type=click.IntRange(min=10), help="Fewer, or more, than the demo's own number."
+    "--steps",
+    type=click.IntRange(min=10),
+    metavar="N",
+    help="Override the number of training steps.",
 )
 @click.option(
     "--plant",
     type=click.Choice(["double-count"]),
-    help="Let one node count a microbatch twice: the demo must notice, and fail.",
+    help="Inject a bug: one node counts a microbatch twice. The demo must detect it and fail.",
 )
 @click.option(
     "--power-loss",
     is_flag=True,
-    help="Instead: kill every node at once in the middle, and start them again from their checkpoints.",
+    help="Run the power-loss scenario: kill all nodes mid-run, then resume from checkpoints.",
 )
 @click.option(
     "--attackers",
     type=click.IntRange(1, 3),
-    help="So many peers lie: one of seven in a pipeline, or up to three of eight with --mode collective.",
+    metavar="N",
+    help="Number of Byzantine peers: 1 of 7 in pipeline mode, or up to 3 of 8 with --mode collective.",
 )
 @click.option(
     "--keep",
     metavar="DIR",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Keep model, logs, journals and run file there (default: the model alone, in this folder).",
+    help="Save the model, logs, journals and run file in DIR. By default only the model is saved, in the current directory.",
 )
 def command(
     *,
@@ -63,21 +67,29 @@ def command(
     attackers: int | None,
     keep: Path | None,
 ) -> int:
-    """Train a small model on this machine with several nodes, killing some on the way.
+    """Train a small model on several local nodes, killing some along the way.
 
-    Takes two to three minutes on two cores. Exit 0 when the result is right, however long it took. In a pipeline: the swarm's model is the one that
-    a single process makes of the same batches, and every microbatch was counted exactly once. In gossip: each peer's model is
-    as good as one that saw all data. In collective: peers that average every 30 steps in four bits end with one model, nearly as
-    good as one process's, for a hundredth of the bytes. No process is left behind.
+    Takes two to three minutes on two cores and leaves no processes behind. Exits with code 0 if
+    the result is correct, regardless of the time taken:
+
+    pipeline: the model matches single-process training on the same batches, and every microbatch
+    was counted exactly once.
+
+    gossip: each peer's model is as good as one trained on all the data.
+
+    collective: peers that average 4-bit updates every 30 steps end with the same model, nearly
+    as good as single-process training, for a hundredth of the traffic.
     """
     if power_loss and (mode != "pipeline" or plant):
-        raise click.UsageError("--power-loss is a story of its own, of mode pipeline")
+        raise click.UsageError(
+            "--power-loss requires --mode pipeline and cannot be combined with --plant"
+        )
     if attackers and (mode not in ("pipeline", "collective") or plant or power_loss):
         raise click.UsageError(
-            "--attackers is a story of its own, of modes pipeline and collective"
+            "--attackers requires --mode pipeline or collective and cannot be combined with --plant or --power-loss"
         )
     if attackers and attackers > 1 and mode == "pipeline":
-        raise click.UsageError("a pipeline's demo has --attackers 1")
+        raise click.UsageError("the pipeline demo supports only --attackers 1")
     from murmura.node.demo.main import run
     from murmura.node.demo.result import Options
 

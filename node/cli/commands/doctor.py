@@ -13,10 +13,10 @@ from murmura.protocols.shown import shown
 
 
 @click.command()
+@click.option("--join", metavar="INVITE", help="Also check that this invite's peers are reachable.")
 @click.option(
-    "--join", metavar="INVITE", help="Check also whether this invite's peers can be reached."
+    "--listen", multiple=True, metavar="MULTIADDR", help="Listen address to check. Repeatable."
 )
-@click.option("--listen", multiple=True, metavar="MULTIADDR", help="Check these addresses.")
 @json_option
 @node_options
 def command(
@@ -28,7 +28,10 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> int:
-    """Look for what could keep a node on this machine from working; exit 1 when something is found."""
+    """Diagnose problems that could keep a node from running on this machine.
+
+    Exits with code 1 if a problem is found.
+    """
     from murmura.node.doctor.checks import examine
     from murmura.node.host.config import load
 

@@ -28,9 +28,9 @@ _MARGIN_S = 10.0
     "--deadline",
     metavar="SECONDS",
     type=click.FloatRange(0, DEADLINE_S_MAX),
-    help="Drop what is not done by then.",
+    help="Abandon unfinished work after this long.",
 )
-@click.option("--no-wait", is_flag=True, help="Ask, and do not wait until the node has left.")
+@click.option("--no-wait", is_flag=True, help="Return without waiting for the node to stop.")
 @json_option
 @node_options
 def command(
@@ -42,7 +42,10 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> int:
-    """Let the node finish what is in flight, hand over what it holds, and stop."""
+    """Stop the node gracefully: finish in-flight work, hand over its state and exit.
+
+    `murmura stop` and `murmura drain` are the same command.
+    """
     began_s = time.monotonic()
     params = {} if deadline is None else {"deadline_s": deadline}
     options = state_dir, runtime_dir, config_file
@@ -62,7 +65,7 @@ def command(
     elif no_wait:
         click.echo("draining")
     else:
-        click.echo(f"left after {seconds} s")
+        click.echo(f"stopped after {seconds} s")
     if lost:
         raise LostError(lost)
     return exit_codes.OK
@@ -97,8 +100,8 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
             )
         time.sleep(_POLL_S)
     raise NodeError(
-        f"the node is still there after {timeout_s:g} s",
-        "its log may say why; a second SIGTERM ends it at once",
+        f"the node is still running after {timeout_s:g} s",
+        "check its log; a second SIGTERM stops it immediately",
     )
 
 

@@ -18,7 +18,9 @@ _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age
 @click.command()
 @json_option
 @node_options
-@click.option("--heat", is_flag=True, help="Draw how many rows this node sent to each expert.")
+@click.option(
+    "--heat", is_flag=True, help="Show a heat map of the rows this node sent to each expert."
+)
 def command(
     *,
     as_json: bool,
@@ -27,18 +29,21 @@ def command(
     config_file: str | None,
     heat: bool,
 ) -> None:
-    """List the experts of a moe run: who hosts each, and how it is used.
+    """List the experts of a mixture-of-experts (moe) run, with their hosts and load.
 
-    Rows are what this node sent there itself; steps, staleness and age are known of experts that it hosts.
+    "rows" counts the inputs that this node sent to each expert. Steps, staleness and age are
+    shown only for experts hosted on this node.
     """
     with connect(state_dir, runtime_dir, config_file) as client:
         status = client.call("status")
     section = status["services"].get("moe", {})
     if status["life"]["state"] == "paused":
-        raise NodeError("this node is paused, and hosts no experts", "`murmura resume` ends that")
+        raise NodeError(
+            "this node is paused, and hosts no experts", "resume it with `murmura resume`"
+        )
     if "table" not in section:
         raise NodeError(
-            "this node hosts and knows no experts", "the run's mode is not moe, or it has not begun"
+            "this node knows of no experts", "the run's mode is not moe, or it has not started"
         )
     if as_json:
         print_json({key: section[key] for key in ("grid", "layers", "table", "members")})

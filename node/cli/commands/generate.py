@@ -17,20 +17,29 @@ from murmura.protocols.shown import shown_lines
     type=click.IntRange(1, 1_000_000),
     default=400,
     show_default=True,
-    help="Bytes to write.",
+    metavar="BYTES",
+    help="Maximum output length in bytes (not tokens).",
 )
 @click.option(
     "--temperature",
     type=click.FloatRange(0.0, 10.0),
     default=0.8,
     show_default=True,
-    help="0 always takes the likeliest, 1 follows the model's own odds.",
+    metavar="T",
+    help="Sampling temperature: 0 is greedy, 1 samples from the model's distribution.",
 )
 @click.option(
-    "--seed", type=click.IntRange(0, 2**63 - 1), default=None, help="One seed gives one text."
+    "--seed",
+    type=click.IntRange(0, 2**63 - 1),
+    default=None,
+    metavar="N",
+    help="Random seed, for reproducible output.",
 )
 def command(*, model: Path, prompt: str, length: int, temperature: float, seed: int | None) -> None:
-    """Let MODEL, which `murmura export` wrote, go on with PROMPT. A folder of `save_pretrained` will do as well."""
+    """Generate text from PROMPT with MODEL.
+
+    MODEL is the output of `murmura export` or a `save_pretrained` directory.
+    """
     from murmura.node.host.container import cores_available
     from murmura.swarm.hosting.threads import load_torch
 

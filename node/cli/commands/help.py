@@ -12,7 +12,10 @@ import click
 @click.argument("topic", required=False)
 @click.pass_context
 def command(context: click.Context, *, topic: str | None) -> None:
-    """Print a chapter of the manual, an example, or what `murmura TOPIC --help` prints; without TOPIC, their names."""
+    """Print a manual page, an example or a command's help.
+
+    Without TOPIC, list the pages and examples.
+    """
     chapters = {
         chapter.name: chapter for chapter in files("murmura.node.cli").joinpath("topics").iterdir()
     }
@@ -26,7 +29,9 @@ def command(context: click.Context, *, topic: str | None) -> None:
     group = context.find_root().command
     found = group.get_command(context, topic) if isinstance(group, click.Group) else None
     if found is None:
-        raise click.UsageError(f"no help on {topic!a}; there is: {', '.join(sorted(chapters))}")
+        raise click.UsageError(
+            f"no help on {topic!a}; available topics: {', '.join(sorted(chapters))}"
+        )
     with click.Context(found, info_name=topic, parent=context.find_root()) as theirs:
         click.echo(found.get_help(theirs))
 

@@ -13,7 +13,7 @@ from murmura.node.cli.options import connect, json_option, node_options, print_j
 def command(
     *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> None:
-    """Print the running node's PeerID and the addresses others can dial."""
+    """Print the running node's peer ID and the addresses at which peers can reach it."""
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("id")
     if as_json:

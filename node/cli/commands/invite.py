@@ -14,7 +14,10 @@ from murmura.node.doctor.from_outside import only_at_home, what_to_do
 def command(
     *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> None:
-    """Print the invite to the node's run; whoever has it joins with `murmura run --join INVITE`."""
+    """Print an invite to this node's run.
+
+    Anyone who has it can join with `murmura run --join INVITE`.
+    """
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("invite")
     if as_json:
@@ -23,7 +26,7 @@ def command(
     click.echo(answer["invite"])
     if answer["secret"]:
         click.echo(
-            "This run is private: the invite holds its key. Hand it on like a password.", err=True
+            "This run is private: the invite contains its key. Treat it like a password.", err=True
         )
     if all(address.startswith(("/ip4/127.", "/ip6/::1/")) for address in answer["addresses"]):
         click.echo(
@@ -32,7 +35,7 @@ def command(
         )
     elif only_at_home(answer["addresses"]):
         click.echo(
-            "It names private addresses only: who is not in this house cannot join by it. To let others in,"
+            "The invite has private addresses only, so it works only on this local network. To accept other peers,"
             f" {what_to_do(answer['addresses'])}.",
             err=True,
         )

@@ -14,31 +14,37 @@ from murmura.node.cli.options import text_options
 
 @click.command()
 @click.argument("text")
-@click.option("--name", default="", help="Of the run; by default that of the folder or file.")
+@click.option(
+    "--name",
+    default="",
+    metavar="NAME",
+    help="Name of the run. [default: the file or directory name]",
+)
 @text_options
 @click.option(
     "--model",
     default="",
     metavar="MODEL",
-    help="A folder, as save_pretrained wrote it, a GGUF file, or a name on the Hugging Face hub.",
+    help="Model to fine-tune: a save_pretrained directory, a GGUF file or a Hugging Face Hub name.",
 )
 @click.option(
     "--stages",
     type=click.IntRange(1, 1024),
     default=None,
-    help="With --model: cut it in so many, for machines that cannot hold it whole.",
+    metavar="N",
+    help="Split the model into N pipeline stages, if it does not fit on one machine. Requires --model.",
 )
 @click.option(
     "--lora",
     type=click.IntRange(1, 4096),
     default=None,
     metavar="RANK",
-    help="With --model: leave it as it is, and train small adapters of this rank beside it, 16 say.",
+    help="Freeze the model and train LoRA adapters of this rank, e.g. 16. Requires --model.",
 )
 @click.option(
     "--guests",
     is_flag=True,
-    help="Only those may take part whom this machine's node lets in: see `murmura admit`.",
+    help="Restrict the run to an allowlist owned by this machine's node; see `murmura admit`.",
 )
 def command(
     *,
@@ -51,13 +57,16 @@ def command(
     lora: int | None,
     guests: bool,
 ) -> None:
-    """Write a run file for TEXT, a file, a folder or a glob: `murmura new letters/ > run.toml`.
+    """Print a run file for TEXT, which is a file, directory or glob.
 
-    The model is as large as the text and this machine are good for. With --model it is a Hugging Face model that goes on
-    learning; without weights in its folder it begins anew. `murmura run letters/` does this and starts.
+    By default the run trains a new model, sized for the text and this machine. With --model it
+    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights.
+
+    Save the output with `murmura new letters/ > run.toml`, or use `murmura run letters/` to
+    generate the run file and start training in one step.
     """
     if (stages or lora) and not model:
-        raise click.UsageError("--stages and --lora are for the model that --model names")
+        raise click.UsageError("--stages and --lora require --model")
     file = run_file_for(
         text,
         name=name,
@@ -78,7 +87,7 @@ def _guest_list() -> str:
     paths = load({}).paths
     paths.prepare()
     owner = Identity.load_or_create(paths.identity).peer_id
-    return f'\n[security]\nowner = "{owner}"   # this machine\'s node: `murmura admit` lets others in\n'
+    return f'\n[security]\nowner = "{owner}"   # this machine\'s node; add peers to the allowlist with `murmura admit`\n'
 
 
 def model_on_disk(model: str) -> str:
@@ -89,7 +98,7 @@ def model_on_disk(model: str) -> str:
 
     if not is_hub_name(model):
         return model
-    click.echo(f"{model} is no folder here: asking the Hugging Face hub for it", err=True)
+    click.echo(f"{model} is not a local directory; fetching it from the Hugging Face Hub", err=True)
     try:
         return str(download(model))
     except DataError as error:
@@ -115,7 +124,7 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
         if _hashes_in(before) == _hashes_in(text):
             return kept
         what = "text or model has" if model else "the text has"
-        click.echo(f"{what} changed since the last time: a new run begins", err=True)
+        click.echo(f"{what} changed since the last start; starting a new run", err=True)
     make_private_dir(folder)
     write_atomically(kept, text.encode())
     return kept
@@ -172,7 +181,7 @@ def run_file_for(
     except DataError as error:
         raise ConfigError(str(error)) from error
     if rank and not has_weights:
-        raise ConfigError(f"{folder} has no weights, and adapters alone make no model")
+        raise ConfigError(f"{folder} has no weights; LoRA needs a pretrained model")
     text = text_at(pattern, encoding, column=column, turns=lambda: turns_of(folder))
     return new_tuned_run(
         *(name, text.table, text.comments, spec),

@@ -19,12 +19,15 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """Hear PEER again, whatever evidence there is against it, for 30 days."""
+    """Unban PEER, and ignore any evidence against it for 30 days.
+
+    `murmura unban` and `murmura pardon` are the same command.
+    """
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("pardon", peer=peer)
     if as_json:
         print_json(answer)
     elif answer["was_banned"]:
-        click.echo(f"pardoned {answer['peer_id']}")
+        click.echo(f"unbanned {answer['peer_id']}")
     else:
         click.echo(f"{answer['peer_id']} was not banned")

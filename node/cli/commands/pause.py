@@ -29,13 +29,18 @@ def seconds_of(text: str) -> float:
         raise ValueError(f"must be a time like 90s, 30m, 2h or 1h30m, not {text[:40]!r}")
     seconds = sum(float(number) * _UNITS_S[unit] for number, unit in spans)
     if seconds <= 0:
-        raise ValueError("must be longer than nothing")
+        raise ValueError("must be greater than zero")
     return seconds
 
 
 @click.command()
-@click.option("--for", "span", metavar="TIME", help="Resume by itself after 90s, 30m, 2h, 1d.")
-@click.option("--no-wait", is_flag=True, help="Ask, and do not wait until the node has paused.")
+@click.option(
+    "--for",
+    "span",
+    metavar="DURATION",
+    help="Resume automatically after this long, e.g. 90s, 30m, 2h or 1d.",
+)
+@click.option("--no-wait", is_flag=True, help="Return without waiting for the node to pause.")
 @json_option
 @node_options
 def command(
@@ -47,9 +52,10 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> int:
-    """Let the node hand over what it holds, free memory and device, and rest until `murmura resume`.
+    """Pause the node until `murmura resume`, freeing its memory and compute device.
 
-    It keeps its identity and stays paused over restarts. The last node with a part of the model hands it over first.
+    The node hands over its state first, including any part of the model that no other node
+    holds. It keeps its identity and stays paused across restarts.
     """
     try:
         params = {} if span is None else {"for_s": seconds_of(span)}
@@ -90,4 +96,4 @@ def _wait_until_paused(
             said.add(phrase)
             click.echo(shown(waiting), err=True)
         time.sleep(_POLL_S)
-    raise NodeError(f"the node has not paused after {WAIT_S:g} s", "its log may say why")
+    raise NodeError(f"the node has not paused after {WAIT_S:g} s", "check its log")

@@ -16,7 +16,7 @@ from murmura.protocols.shown import shown
 def command(
     *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> None:
-    """List the peers this node is connected to, and what it knows of them."""
+    """List connected peers and their details."""
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("peers")
     if as_json:
@@ -24,7 +24,7 @@ def command(
         return
     peers = answer["peers"]
     if not peers:
-        click.echo("no peers; `murmura status` says why")
+        click.echo("no peers; see `murmura status` for the reason")
         return
     columns = list(dict.fromkeys(key for peer in peers for key in peer))
     widths = {

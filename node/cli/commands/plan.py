@@ -34,20 +34,43 @@ class Bandwidth(click.ParamType[float]):
             return value
         found = _MBIT.fullmatch(str(value).strip())
         if found is None or not float(found.group(1)):
-            self.fail(f"{value!r} is not like 20Mbit", param, ctx)
+            self.fail(f"{value!r} is not a bandwidth such as 20Mbit", param, ctx)
         return float(found.group(1)) * _SIZES[(found.group(2) or "m").lower()] / 8
 
 
 @click.command()
 @click.argument("run_file", type=click.Path(dir_okay=False, exists=True))
-@click.option("--nodes", default=8, type=click.IntRange(1, 10_000), help="Machines like this one.")
 @click.option(
-    "--upload", default="20Mbit", type=Bandwidth(), help="Of each line [default: 20Mbit]."
+    "--nodes",
+    default=8,
+    type=click.IntRange(1, 10_000),
+    metavar="N",
+    show_default=True,
+    help="Number of nodes.",
 )
-@click.option("--threads", type=click.IntRange(1, 1024), help="As given to `murmura run`.")
-@click.option("--device", help="As given to `murmura run`.")
-@click.option("--data", metavar="PATH", help="Where the run's data is on this machine.")
-@click.option("--seconds", default=20.0, type=click.FloatRange(1.0, 600.0), help="To measure in.")
+@click.option(
+    "--upload",
+    default="20Mbit",
+    type=Bandwidth(),
+    show_default=True,
+    help="Upload bandwidth per node.",
+)
+@click.option(
+    "--threads",
+    type=click.IntRange(1, 1024),
+    metavar="N",
+    help="Compute threads, as for `murmura run`.",
+)
+@click.option("--device", metavar="DEVICE", help="Compute device: auto, cpu, cuda or cuda:N.")
+@click.option("--data", metavar="PATH", help="Local path of the run's data.")
+@click.option(
+    "--seconds",
+    default=20.0,
+    type=click.FloatRange(1.0, 600.0),
+    metavar="SECONDS",
+    show_default=True,
+    help="Benchmark time.",
+)
 @json_option
 def command(
     *,
@@ -60,9 +83,9 @@ def command(
     seconds: float,
     as_json: bool,
 ) -> int:
-    """Say before anybody starts what the run in RUN_FILE would take: time, memory and traffic, in each mode that can train it.
+    """Estimate the time, memory and traffic of RUN_FILE in each mode that supports it.
 
-    This machine's speed is measured; the others are taken to be like it, all in training all the time.
+    Benchmarks this machine, and assumes that all nodes are equally fast and always training.
     """
     from murmura.node.host.config import load
     from murmura.node.run.file import read_run_file
@@ -83,8 +106,8 @@ def command(
 def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[str]:
     """Write a table, and what follows from it."""
     yield f"this machine alone, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s"
-    yield f"{nodes} like it, each with {upload * 8 / 1e6:g} Mbit/s up:"
-    yield f"{'':<12}{'samples/s':>12}{'times one':>11}{'all steps in':>16}{'memory':>11}{'sends a day':>13}"
+    yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
+    yield f"{'':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'memory':>11}{'upload/day':>13}"
     for row in planned.plans:
         memory = f"{row.memory_bytes / 2**20:,.0f} MB" if row.memory_bytes else "?"
         yield (
@@ -98,8 +121,8 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
     if best is None:
         yield "One machine alone would be faster than all of them together, if it can hold the model."
         return
-    yield f"Take {best.mode}" + (
-        ", as this run does." if best.mode == mode else f" (this run: {mode})."
+    yield f"Recommended mode: {best.mode}" + (
+        ", which this run uses." if best.mode == mode else f" (this run: {mode})."
     )
     if slower := [row.mode for row in planned.plans if row.times_one_machine <= 1]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."

@@ -14,7 +14,7 @@ from murmura.node.cli.options import connect, json_option, node_options, print_j
 def command(
     *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> int:
-    """End a pause: the node joins and trains again, unless its schedule speaks against it."""
+    """Resume a paused node. It rejoins the run and trains when its schedule allows."""
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("resume")
     if as_json:
@@ -22,5 +22,5 @@ def command(
     elif answer["paused"]:
         click.echo(f"still paused: {answer['reason']}")
     else:
-        click.echo("resumed" if answer["was_paused"] else "it was not paused")
+        click.echo("resumed" if answer["was_paused"] else "the node was not paused")
     return exit_codes.OK

@@ -22,7 +22,10 @@ _SETTINGS = {
         "join": ("INVITE", "Join a run with an invite from `murmura invite`."),
         "private": ("", "When starting a run, require an invite to join it."),
         "name": ("NAME", "Name shown to peers instead of this node's ID, e.g. attic."),
-        "new_swarm": ("", "Start a new swarm alone, ignoring known peers."),
+        "new_swarm": (
+            "",
+            "Start a new swarm alone, ignoring known peers and setting existing checkpoints aside.",
+        ),
     },
     "Data and model": {
         "data": ("PATH", "Local path of the run's data."),
@@ -40,7 +43,7 @@ _SETTINGS = {
         "nice": ("N", "CPU niceness, from 0 (equal share) to 19 (idle time only)."),
         "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
     },
-    "Pipeline role": {
+    "Role": {
         "host": ("", "Host a stage of the model."),
         "train": ("", "Sample microbatches and send them through the stages."),
         "stage": ("N", "Host only this stage."),
@@ -136,7 +139,9 @@ def _on_text(effective: Effective, text: str) -> Effective:
     config = effective.config
     if config.join or config.run:
         if config.data and config.data != text:
-            raise click.UsageError(f"{text} and --data {config.data} both say where the text is")
+            raise click.UsageError(
+                f"{text} and --data {config.data} conflict; pass only one of them"
+            )
         changed = dataclasses.replace(config, data=text)
     elif Path(text).suffix.lower() == ".toml":
         changed = dataclasses.replace(config, run=text)
@@ -165,12 +170,14 @@ def _on_text(effective: Effective, text: str) -> Effective:
     help="Resume from the available nodes' checkpoints without a quorum (this start only).",
 )
 def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any) -> None:
-    """Be a node, in the foreground, until SIGTERM or `murmura drain`.
+    """Run a node in the foreground until Ctrl-C, SIGTERM or `murmura stop`.
 
-    TEXT is a file or a folder of yours: a run on it begins, or goes on (see `murmura new`). With --join it is your copy of the
-    run's text. Without any of it this node goes on with the run that it was in last.
+    TEXT is a file or directory to train on: this starts a run on it, or resumes that run (see
+    `murmura new`). TEXT can also be a .toml run file. With --join or --run, it is your copy of
+    the run's text. With none of these, the node resumes its last run.
 
-    Every flag can also be a line of the settings file or a MURMURA_ variable; `murmura config show` lists them.
+    Settings can also come from the settings file or MURMURA_* environment variables; `murmura
+    config show` lists them.
     """
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
     from murmura.node.run.last_run import with_last_run

@@ -22,23 +22,21 @@ _WATCH_S = 1.0
 
 @click.command()
 @json_option
-@click.option(
-    "--all", "everything", is_flag=True, help="Say also what is of use in a search for faults."
-)
+@click.option("--all", "everything", is_flag=True, help="Include details for troubleshooting.")
 @click.option(
     "--watch",
     is_flag=True,
-    help="A live screen, until Ctrl-C; a report a second where there is no terminal.",
+    help="Show a live display until Ctrl-C. Without a terminal, print a report every second.",
 )
 @click.option(
     "--peer",
     metavar="MULTIADDR",
-    help="Ask this node instead, as a stranger; needs no daemon here.",
+    help="Query a remote node as a non-member; needs no local node.",
 )
 @click.option(
     "--join",
     metavar="INVITE",
-    help="With --peer: an invite to its run, to see what a private run shows its own.",
+    help="Invite to the remote node's run, to see details of a private run. Requires --peer.",
 )
 @node_options
 def command(
@@ -52,11 +50,14 @@ def command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> int:
-    """Say how a node is doing. Exit 0 when it is healthy, 3 when none runs, 4 when it is not healthy."""
+    """Show a node's training progress and health.
+
+    Exits with code 0 if the node is healthy, 3 if it is not running and 4 if it is unhealthy.
+    """
     if peer is not None:
         return _show_peer(peer, join, as_json=as_json)
     if join is not None:
-        raise click.UsageError("--join goes with --peer: a node of one's own shows all anyway")
+        raise click.UsageError("--join requires --peer; the local node needs no invite")
     if watch and not as_json and sys.stdout.isatty():
         return _watch(lambda: connect(state_dir, runtime_dir, config_file))
     with connect(state_dir, runtime_dir, config_file) as client:
@@ -100,7 +101,7 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
         return exit_codes.OK
     facts = {k: v for k, v in report.items() if v is not None and k != "schema_version"}
     if not facts:
-        click.echo("it is up; its run is private, so more is shown with --join INVITE only")
+        click.echo("the node is up; its run is private, so pass --join INVITE for details")
     width = max(map(len, facts), default=0)
     for key, value in facts.items():
         click.echo(f"{key:<{width}}  {shown(str(value))}")

@@ -26,16 +26,24 @@ Row = dict[str, Any]
 
 @click.command()
 @click.argument("peers", nargs=-1, required=True, metavar="PEER...")
-@click.option("--join", metavar="INVITE", help="An invite to their run, when it is private.")
-@click.option("--every", default=5.0, type=click.FloatRange(1.0, 3600.0), help="Seconds.")
-@click.option("--once", is_flag=True, help="Print the table once.")
+@click.option("--join", metavar="INVITE", help="Invite to the nodes' run, if it is private.")
+@click.option(
+    "--every",
+    default=5.0,
+    type=click.FloatRange(1.0, 3600.0),
+    metavar="SECONDS",
+    show_default=True,
+    help="Refresh interval.",
+)
+@click.option("--once", is_flag=True, help="Print the table once and exit.")
 @json_option
 def command(
     *, peers: tuple[str, ...], join: str | None, every: float, once: bool, as_json: bool
 ) -> int:
-    """Show how many nodes are doing, again and again until Ctrl-C. PEER is a multiaddr, as `murmura id` prints it.
+    """Monitor several nodes in a live table until Ctrl-C. Needs no local node.
 
-    Exit 0 when all answered, 69 when one did not.
+    Each PEER is a multiaddr, as printed by `murmura id`. Exits with code 0 if all nodes
+    responded, and 69 otherwise.
     """
     if len(peers) > PEERS_MAX:
         raise click.UsageError(f"at most {PEERS_MAX} nodes")
@@ -110,7 +118,7 @@ def _table(rows: Sequence[Row], speeds: dict[str, float]) -> Table:
     from rich.text import Text
 
     answered = sum(row["status"] is not None for row in rows)
-    table = Table(title=f"{answered} of {len(rows)} nodes answer", expand=True)
+    table = Table(title=f"{answered} of {len(rows)} nodes responding", expand=True)
     for name in _COLUMNS:
         table.add_column(
             name, justify="right" if name in ("step", "steps/min", "peers") else "left"

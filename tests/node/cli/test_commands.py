@@ -161,7 +161,7 @@ def test_drain_waits_until_the_node_is_gone(
 ) -> None:
     assert ask(daemon, "drain", "--deadline", "5") == exit_codes.OK
     assert daemon.asked[0] == ("drain", {"deadline_s": 5.0})
-    assert "left after" in capsys.readouterr().out
+    assert "stopped after" in capsys.readouterr().out
 
 
 def test_drain_tells_of_what_the_node_could_not_write(

@@ -25,7 +25,7 @@ def test_who_is_reached_somehow_has_nothing_to_do(way: str) -> None:
 def test_a_founder_at_home_is_told_what_to_do(network: dict[str, Any]) -> None:
     [found] = from_outside(status("/ip4/127.0.0.1/tcp/4001", HOME, **network))
     assert not found.ok
-    for way in ("TCP port 4001", "--announce", "--port-map", "IPv6", "rented machine"):
+    for way in ("TCP port 4001", "--announce", "--port-map", "IPv6", "cloud server"):
         assert way in found.hint
 
 

@@ -30,7 +30,7 @@ def test_a_machine_without_one_is_fine(tmp_path: Path) -> None:
 @pytest.mark.parametrize("version", [CUDA, ROCM])
 def test_each_is_named(tmp_path: Path, version: str) -> None:
     found = find_gpus(driver(tmp_path, "NVIDIA H200", "NVIDIA RTX 3060"), version).detail
-    assert found.startswith("NVIDIA H200, NVIDIA RTX 3060; computes")
+    assert found.startswith("NVIDIA H200, NVIDIA RTX 3060; used for training")
 
 
 def test_torch_for_the_processor_alone_is_named(tmp_path: Path) -> None:

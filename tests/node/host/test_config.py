@@ -92,7 +92,7 @@ def test_values_that_can_mean_one_thing_only_are_taken_as_that(tmp_path: Path) -
         ("nice = 3\n\nthreads = '2'", "config.toml, line 3: threads: must be a whole number, not text\n  write threads = 2"),
         ("host = 'yes'", "line 1: host: must be true or false, not text\n  write host = true"),
         ("nice = 3\ndrain_s = 2,5", "line 2: a number has a point before its decimals, and no other mark\n  write drain_s = 2.5"),
-        ("[node]\nnice = 3", "line 1: the settings stand in no table"),
+        ("[node]\nnice = 3", "line 1: unexpected table"),
         ("nice = 3\nnise = 4", "line 2: unknown key 'nise'"),
         ("listen = '/ip4/0.0.0.0/tcp/1'", 'write listen = ["/ip4/0.0.0.0/tcp/1"]'),
     ],

@@ -80,10 +80,10 @@ def test_what_is_not_answered_is_left_out() -> None:
 @pytest.mark.parametrize(
     ("name", "content", "problem"),
     [
-        ("a.txt", "a letter", "is no table"),
+        ("a.txt", "a letter", "is not a table"),
         ("a.jsonl", '{"text": "a letter"}', "has no conversations"),
         ("a.json", '{"title": "a map"}', "has no conversations"),
-        ("a.json", '[{"question": "a", "answer": "b"}, {"quest', "cut off"),
+        ("a.json", '[{"question": "a", "answer": "b"}, {"quest', "truncated"),
         ("a.csv", "name;age\nann;7\n", "has no column 'answer'"),
     ],
 )

@@ -143,7 +143,7 @@ def test_the_text_of_a_pdf_is_read_and_one_without_any_says_so(tmp_path: Path) -
     (tmp_path / "c.pdf").write_bytes(b"%PDF-1.4 and then nothing")
     found = read(tmp_path)
     assert found.data == b"A page\0"
-    assert "pictures of pages" in causes(found)["b.pdf"]
+    assert "only scanned pages" in causes(found)["b.pdf"]
     assert "damaged" in causes(found)["c.pdf"]
 
 
@@ -174,20 +174,20 @@ def test_rows_of_parquet_are_texts_too(tmp_path: Path) -> None:
     [
         ("a.csv", b"id,body\n1,x\n", "no column 'text'; it has id, body. Select one with `murmura new PATH --column NAME"),
         ("a.csv", b"id,text\n1,one, two\n", "3 cells in line 2, and 2 columns"),
-        ("a.csv", b'id,text\n1,"one\n', "is no CSV in line 2"),
+        ("a.csv", b'id,text\n1,"one\n', "is not valid CSV in line 2"),
         ("a.jsonl", b'{"body": "x"}\n', "no column 'text'"),
         ("a.jsonl", b'{"text": "x"}\n{"text": 1}\n', "no text under 'text' in line 2"),
-        ("a.jsonl", b'{"text": "x"\n', "is no JSON in line 1"),
-        ("a.jsonl", b"[" * 100_000, "is no JSON in line 1"),
+        ("a.jsonl", b'{"text": "x"\n', "is not valid JSON in line 1"),
+        ("a.jsonl", b"[" * 100_000, "is not valid JSON in line 1"),
         ("a.txt.gz", gzip.compress(os.urandom(99))[:40], "damaged or cut off"),
-        ("a", gzip.compress(gzip.compress(b"x")), "packed twice"),
+        ("a", gzip.compress(gzip.compress(b"x")), "compressed twice"),
         ("a", b"{\\rtf1 x}", "is RTF"),
         ("a.doc", b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "old Office format"),
         ("a.json", b"[]", "save it as .jsonl"),
         ("a", b"<?xml version='1.0'?><a/>", "is XML"),
         ("a.zip", b"PK\x03\x04", "unpack it first"),
-        ("a.png", b"\x89PNG\r\n\x1a\n\0\0", "zero bytes"),
-        ("a", b"x" * 9000 + b"\0", "zero bytes"),
+        ("a.png", b"\x89PNG\r\n\x1a\n\0\0", "NUL bytes"),
+        ("a", b"x" * 9000 + b"\0", "NUL bytes"),
         ("a", codecs.BOM_UTF16_LE + b"abc", "marked as UTF-16"),
         ("a.txt", b" \r\n", "has no text"),
     ],
@@ -207,7 +207,7 @@ def test_a_file_that_gives_no_text_is_named_with_the_cause(
     ("name", "raw", "says"),
     [
         ("a.docx", b"PK\x03\x04 and no more", "damaged or cut off"),
-        ("a.docx", docx("", name="word/styles.xml"), "is no Word document"),
+        ("a.docx", docx("", name="word/styles.xml"), "is not a Word document"),
         ("a.docx", docx("<w:p>"), "is damaged"),
         ("a.docx", docx("&a;", "<!DOCTYPE a [<!ENTITY a SYSTEM 'file:///etc/passwd'>]>"), "entities"),
     ],

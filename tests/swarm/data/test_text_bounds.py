@@ -39,7 +39,7 @@ def test_what_fits_is_read_under_a_bound_too(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("pattern", ["", "  "])
 def test_an_empty_pattern_names_nothing(pattern: str) -> None:
-    with pytest.raises(DataError, match="an empty pattern"):
+    with pytest.raises(DataError, match="empty pattern: pass a file"):
         read_text(pattern, bytes_max=MB)
 
 
