@@ -1,0 +1,204 @@
+"""Commands and flags mentioned in messages and documentation exist in the CLI."""
+
+from __future__ import annotations
+
+import ast
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+import pytest
+
+from murmura.node import exit_codes
+from murmura.node.cli.entry import ALIASES, murmura, run
+from murmura.node.run.file import read_run_file
+from murmura.swarm.data.text import read_run_text
+
+ROOT = Path(__file__).parents[3]
+FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*")
+# A command line follows code markup, a prompt or a wrapper, and ends at markup or a shell operator.
+PREFIX = r"`|<code>|bin/|\$[ (]|&& |-- |: |then |exec \w+ |timeout \d+ |=\S+ "
+LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
+
+SHOWN_BY = {
+    "node/assembly/": ["run"],
+    "node/cli/data_section.py": ["new", "run", "config data"],
+    "node/cli/commands/checkpoints.py": ["checkpoints export"],
+    "node/control/client.py": ["status", "drain", "export"],
+    "node/control/server.py": ["run"],
+    "node/demo/": ["demo"],
+    "node/doctor/checks.py": ["doctor"],
+    "node/host/files.py": ["run"],
+    "node/host/paths.py": ["run", "doctor", "bench", "new", "plan"],
+    "node/light/client.py": [],  # a subprocess with its own argument parser
+    "node/light/question.py": ["status", "top", "doctor"],
+    "node/p2pd/process.py": ["run"],
+    "node/run/bench.py": ["bench", "plan"],
+    "node/run/checkpoint_export.py": ["export", "checkpoints export"],
+    "node/run/file.py": ["run", "config check", "doctor"],
+    "node/run/file_places.py": ["run"],
+    "node/run/forecast.py": ["run", "config check", "doctor"],
+    "node/run/membership.py": ["run", "doctor", "bench"],
+    "swarm/data/": ["new", "run", "config data", "config check", "doctor"],
+    "swarm/hosting/device.py": ["run", "bench", "plan"],
+    "swarm/huggingface/": ["new", "run", "bench", "plan", "export", "generate"],
+    "swarm/pipeline/": ["run"],
+}
+"""Path prefix -> commands that can show its messages. The daemon's messages count as `run`'s.
+
+A command's module belongs to that command. Any other module must spell out `murmura COMMAND --flag`.
+"""
+
+
+def walk(command: click.Command, name: str = "") -> Iterator[tuple[str, click.Command]]:
+    yield name, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for child in [*command.list_commands(context), *([] if name else ALIASES)]:
+            yield from walk(command.get_command(context, child), f"{name} {child}".strip())
+
+
+COMMANDS = dict(walk(murmura))
+
+
+def unknown_flags(text: str, name: str) -> list[str]:
+    known = {flag for param in COMMANDS[name].params for flag in param.opts + param.secondary_opts}
+    return [
+        f"{name or 'murmura'} has no {flag}"
+        for flag in FLAG.findall(text)
+        if flag not in {"--help", *known}
+    ]
+
+
+def line_faults(line: str) -> list[str]:
+    """Check the arguments of one `murmura` command line."""
+    name = ""
+    for word in line.split():
+        if not isinstance(COMMANDS[name], click.Group) or not word[0].islower():
+            break
+        name = f"{name} {word}".strip().rstrip(".,:\\\"'")
+        if name not in COMMANDS:
+            return [f"no command {name}"]
+    return unknown_flags(line, name)
+
+
+def text_faults(text: str) -> list[str]:
+    lines = re.findall(rf"(?m)(?:^ *|{PREFIX}){LINE}", text.replace("\\\n", " "))
+    return [fault for line in lines for fault in line_faults(line)]
+
+
+def message_faults(text: str, shown_by: list[str]) -> list[str]:
+    text = " ".join(text.split())
+    # Hash labels also start with "murmura", so an unquoted command line needs a flag to count.
+    pattern = re.compile(rf"(?:^(?=.* --)|{PREFIX}){LINE}")
+    faults = [fault for line in pattern.findall(text) for fault in line_faults(line)]
+    bare = re.sub(r"`(pip|git) [^`]*`", "", pattern.sub("", text))
+    return faults + [fault for name in shown_by for fault in unknown_flags(bare, name)]
+
+
+def strings(node: ast.AST, *, is_doc: bool = False) -> Iterator[tuple[int, str, bool]]:
+    """Yield (line, text, is_doc) for each string, with X in place of f-string fields."""
+    if isinstance(node, ast.Constant) and isinstance(node.value, str):
+        yield node.lineno, node.value, is_doc
+    children = list(ast.iter_child_nodes(node))
+    if isinstance(node, ast.JoinedStr):
+        parts = [part.value if isinstance(part, ast.Constant) else "X" for part in children]
+        yield node.lineno, "".join(parts), False
+        children = [part for part in children if not isinstance(part, ast.Constant)]
+    for child in children:
+        yield from strings(child, is_doc=isinstance(node, ast.Expr))
+
+
+def source_faults(path: str, source: str) -> list[str]:
+    own = Path(path).stem if path.startswith("node/cli/commands/") else ""
+    shown_by = next((names for key, names in SHOWN_BY.items() if path.startswith(key)), [own])
+    return [
+        f"{path}:{line}: {fault}"
+        for line, text, is_doc in strings(ast.parse(source))
+        if " " in text and ("--" in text or "murmura" in text)
+        for fault in message_faults(text, [] if is_doc else shown_by)
+    ]
+
+
+def files(*patterns: str) -> Iterator[tuple[str, str]]:
+    for pattern in patterns:
+        paths = sorted(path for path in ROOT.glob(pattern) if path.is_file())
+        assert paths, pattern
+        for path in paths:
+            yield str(path.relative_to(ROOT)), path.read_text("utf-8")
+
+
+def test_hints_in_source() -> None:
+    sources = files("node/**/*.py", "swarm/**/*.py", "moe/**/*.py", "protocols/**/*.py")
+    faults = [fault for path, source in sources for fault in source_faults(path, source)]
+    assert not faults, "\n".join(["write `murmura COMMAND --flag`, or update SHOWN_BY:", *faults])
+
+
+def test_commands_in_documentation() -> None:
+    pages = files("README.md", "docs/**/*.md", "deploy/**/*", "examples/*.py", "node/**/*.html")
+    faults = [f"{path}: {fault}" for path, text in pages for fault in text_faults(text)]
+    assert not faults, "\n".join(faults)
+
+
+def test_flags_in_help() -> None:
+    for name, command in COMMANDS.items():
+        for item in (command, *command.params):
+            assert not message_faults(getattr(item, "help", None) or "", [name])
+
+
+@pytest.mark.parametrize(
+    ("path", "message", "name", "flag"),
+    [
+        ("swarm/data/tables.py", "name one with --column", "new", "--column"),
+        ("node/run/checkpoint_export.py", "--also DIR names the folder", "export", "--also"),
+        ("node/unlisted.py", "try `murmura new {path} --column NAME`", "new", "--column"),
+    ],
+)
+def test_a_hint_at_a_missing_flag_is_caught(
+    path: str, message: str, name: str, flag: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    params = [param for param in COMMANDS[name].params if flag not in param.opts]
+    monkeypatch.setattr(COMMANDS[name], "params", params)
+    faults = source_faults(path, f'raise NodeError(f"{message}")')
+    assert f"{path}:1: {name} has no {flag}" in faults
+
+
+def test_a_wrong_command_in_documentation_is_caught() -> None:
+    page = "See `murmura stauts` or `murmura config edit`.\n$ murmura run \\\n  --lora 8"
+    assert text_faults(page) == ["no command stauts", "no command config edit", "run has no --lora"]
+
+
+@pytest.mark.parametrize("command", ["new", "run", "config data"])
+@pytest.mark.parametrize(
+    ("file", "content", "value"),
+    [
+        ("table.csv", "id,body\n1,café\n".encode(), "body"),
+        ("table.jsonl", '{"id": 1, "body": "café"}\n'.encode(), "body"),
+        ("old.txt", "café\n".encode("cp1252"), "cp1252"),
+    ],
+)
+def test_following_a_column_or_encoding_hint_gives_a_working_run_file(
+    command: str,
+    file: str,
+    content: bytes,
+    value: str,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MURMURA_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setenv("MURMURA_LISTEN", "/ip4/127.0.0.1/tcp/0")
+    monkeypatch.setenv("MURMURA_NOTICES", "off")
+    Path(file).write_bytes(content * 2000)
+    assert run([*command.split(), file]) == exit_codes.CONFIG
+    ((hint, output),) = re.findall(r"`murmura ([^`]+) > (\S+)`", capsys.readouterr().err)
+
+    assert run(shlex.split(hint.replace("PATH", file).replace("NAME", value))) == exit_codes.OK
+    Path(output).write_text(capsys.readouterr().out)
+    assert run(["config", "check", output]) == exit_codes.OK
+    text = read_run_text(read_run_file(Path(output)).data).data.decode()
+    assert text.count("café") == 2000
+    assert "1" not in text
