@@ -20,9 +20,9 @@ from torch import Tensor, nn
 from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.extra import needs_extra
 from murmura.swarm.huggingface.folder import read_json
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
+from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.files import replacing, write_all
 
@@ -45,7 +45,7 @@ _OTHER_KINDS: Final = (
 """Settings, off by default, with which the same matrices would mean something else."""
 
 
-@needs_extra()
+@offline()
 def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
     """Freeze a model, and give it adapters that change nothing yet. Returns it. Raises DataError.
 
@@ -85,7 +85,7 @@ def linear_layers(network: nn.Module) -> tuple[str, ...]:
     return tuple(sorted(found))
 
 
-@needs_extra()
+@offline()
 def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> nn.Module:
     """Add what adapters have learned to the weights of their model, and return that, as it was built."""
     from peft.tuners.lora import LoraModel
@@ -96,6 +96,7 @@ def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -
     return cast("nn.Module", tuner.merge_and_unload())
 
 
+@offline()
 def save_adapters(path: Path, source: Path, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> None:
     """Write the two files that `PeftModel.from_pretrained` reads. Raises OSError.
 

@@ -13,8 +13,9 @@ from typing import Any, Final
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.extra import needs_extra, quietly
+from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import end_of_text, read_json
+from murmura.swarm.huggingface.offline import offline
 
 TEMPLATE: Final = "chat_template.jinja"
 _BODY: Final = """\
@@ -50,7 +51,7 @@ def template_of(turns: TurnsSpec) -> str:
     return "".join(f"{{%- set {key} = {json.dumps(text)} -%}}\n" for key, text in strings) + _BODY
 
 
-@needs_extra()
+@offline()
 def turns_of(folder: Path) -> TurnsSpec:
     """Return what stands around the texts of a conversation with this model. Raises DataError.
 

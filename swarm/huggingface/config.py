@@ -2,52 +2,57 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.extra import needs_extra
+from murmura.swarm.huggingface.allowlist import allowed_config, is_tagged_float
 from murmura.swarm.huggingface.folder import CONFIG, read_json
+from murmura.swarm.huggingface.offline import offline
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig
 
-_LEFT_OUT: Final = {
-    *("auto_map", "custom_pipelines", "attn_implementation", "experts_implementation"),
-    *("transformers_weights", "fusion_config", "distributed_config", "name_or_path"),
-    *("dtype", "torch_dtype"),
-}
-"""Besides all that begins with `_`. Several of them can have the library fetch programs from its hub."""
+
+@offline()
+def read_config(folder: Path) -> dict[str, Any]:
+    """Return the allowed keys of a model's config, in their original form. Raises DataError."""
+    from transformers import CONFIG_MAPPING
+    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
+
+    data = read_json(folder / CONFIG)
+    if "quantization_config" in data:
+        raise DataError(
+            f"the weights in {folder} are quantized and cannot be trained: use the original model"
+        )
+    kind = str(data.get("model_type"))
+    if kind not in CONFIG_MAPPING or CONFIG_MAPPING[kind] not in MODEL_FOR_CAUSAL_LM_MAPPING:
+        raise DataError(
+            f"the model in {folder} is of type {kind[:64]!r}, which the installed transformers does not know as a"
+            " causal language model"
+        )
+    try:
+        return allowed_config(data, CONFIG_MAPPING[kind])
+    except (AttributeError, KeyError, RecursionError, TypeError, ValueError) as error:
+        raise config_error(error, data, folder) from error
 
 
-@needs_extra()
+@offline()
 def open_config(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig:
     """Return the config of a model folder, for float32 and without dropout. Raises DataError.
 
     Args:
       tied: whether embedding and output are to be one matrix; None: as the folder has it.
     """
-    data = _checked(read_json(folder / CONFIG), folder)
-    kind = data.pop("model_type", None)
-    # Programs of the hub would otherwise take the place of layers, where a package for them is installed.
-    os.environ["USE_HUB_KERNELS"] = "0"
     from transformers import CONFIG_MAPPING
-    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
 
+    data = read_config(folder)
+    config_class = CONFIG_MAPPING[data.pop("model_type")]
     try:
-        config: PreTrainedConfig = CONFIG_MAPPING[kind].from_dict(data)
-        MODEL_FOR_CAUSAL_LM_MAPPING[type(config)]
-    except KeyError as error:
-        raise DataError(
-            f"the model in {folder} is of type {str(kind)[:64]!r}, which the installed transformers does not know as one"
-            " that continues text"
-        ) from error
-    except Exception as error:  # each architecture checks its own, and raises what it likes
-        raise DataError(
-            f"the config in {folder} is not accepted: {type(error).__name__}: {str(error)[:200]}"
-        ) from error
+        config: PreTrainedConfig = config_class.from_dict(for_training(data))
+    except Exception as error:  # each architecture raises its own exceptions
+        raise config_error(error, data, folder) from error
     if tied and not config.tie_word_embeddings:
         raise DataError(f"the model in {folder} has two matrices where the run has one: model.tied")
     if tied is not None:
@@ -55,25 +60,26 @@ def open_config(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig:
     return config
 
 
-def _checked(data: dict[str, Any], folder: Path) -> dict[str, Any]:
-    if "quantization_config" in data:
-        raise DataError(
-            f"the weights in {folder} are quantized, and such cannot be trained: take the original"
-        )
-    return _data_alone(data)
+def config_error(error: Exception, data: dict[str, Any], folder: Path | None = None) -> DataError:
+    """Explain why the library rejected a config, naming the key where possible."""
+    reason = f"{type(error).__name__}: {error}"
+    if isinstance(error, KeyError) and (
+        keys := [key for key, value in data.items() if str(error) in repr(value)]
+    ):
+        reason = f"unknown value {error} in {' or '.join(keys)}"
+    file = f"the model's {CONFIG}" if folder is None else folder / CONFIG
+    return DataError(f"{file} is not accepted by the installed transformers: {reason[:200]}")
 
 
-def _data_alone(data: dict[str, Any]) -> dict[str, Any]:
-    """Leave out what could name code; no unit is dropped by chance either, so that peers with one batch do the same."""
-    return {
-        key: _data_alone(value)
-        if isinstance(value, dict)
-        else 0.0
-        if isinstance(value, float) and ("drop" in key)
-        else value
-        for key, value in data.items()
-        if not key.startswith("_") and key not in _LEFT_OUT
-    }
+def for_training(value: Any, key: str = "") -> Any:
+    """Decode non-finite floats, and disable dropout so that peers compute the same result for a batch."""
+    if is_tagged_float(value):
+        return float(value["__float__"])
+    if isinstance(value, dict):
+        return {name: for_training(item, name) for name, item in value.items()}
+    if isinstance(value, list):
+        return [for_training(item) for item in value]
+    return 0.0 if isinstance(value, float) and "drop" in key else value
 
 
 def check_spec(config: PreTrainedConfig, spec: HuggingFaceSpec) -> None:

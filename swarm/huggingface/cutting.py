@@ -18,9 +18,9 @@ from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.config import open_config
-from murmura.swarm.huggingface.extra import needs_extra
 from murmura.swarm.huggingface.folder import weights_among
 from murmura.swarm.huggingface.network import PREFIX, CausalLm, bare, build_whole
+from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.cut import Cut, cut_of
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
     return CausalLm(network, cut)
 
 
-@needs_extra()
+@offline()
 def build_cut(folder: Path, cut: Cut, *, seed: int) -> CausalLm:
     """Build one stage of a folder's model, with its own weights alone where that can be. Raises DataError."""
     from accelerate import init_empty_weights
@@ -132,7 +132,7 @@ def _fill(stage: CausalLm, files: list[Path], ends: tuple[str, str]) -> bool:
 
 
 @functools.lru_cache(maxsize=8)
-@needs_extra()
+@offline()
 def check_cut(folder: Path) -> None:
     """Compare the stages of a tiny copy with the whole, forwards and backwards. Raises DataError, which names the model."""
     config = open_config(folder, tied=False)

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from pathlib import Path
 from typing import Any
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.extra import needs_extra, quietly
+from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import folder_of
+from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 
-@needs_extra()
+@offline()
 def unpack_gguf(file: Path) -> Path:
     """Return the model folder beside a file, which is written when it is not there yet: a minute or so. Raises DataError.
 
@@ -42,7 +42,6 @@ def _unpack(file: Path, folder: Path) -> None:
     import torch
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    os.environ["USE_HUB_KERNELS"] = "0"
     place: dict[str, Any] = {"gguf_file": file.name, "local_files_only": True}
     with quietly():
         network: Any = AutoModelForCausalLM.from_pretrained(

@@ -14,9 +14,10 @@ from torch import Tensor, nn
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters
-from murmura.swarm.huggingface.config import open_config
-from murmura.swarm.huggingface.extra import needs_extra, quietly
+from murmura.swarm.huggingface.config import config_error, open_config
+from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import has_weights, weights_among
+from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.initial import fill_uniform
@@ -94,7 +95,7 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     return module
 
 
-@needs_extra()
+@offline()
 def build_whole(folder: Path, *, seed: int, tied: bool | None = None) -> CausalLm:
     """Build the model of a folder in float32, on the CPU. Without weights there, they depend on the seed alone. Raises DataError.
 
@@ -105,6 +106,7 @@ def build_whole(folder: Path, *, seed: int, tied: bool | None = None) -> CausalL
     weights = weights_among([path.name for path in folder.iterdir()])
     if not weights:
         return _from_seed(config, seed)
+    count_parameters(config)  # reports a bad config before the weights are read
     network = _with_weights(open_config(folder), [folder / name for name in weights])
     if not config.tie_word_embeddings:
         _untie(cast("Any", network))
@@ -119,23 +121,28 @@ def _untie(network: Any) -> None:
     network.config.tie_word_embeddings = False
 
 
-@needs_extra()
+@offline()
 def count_parameters(config: PreTrainedConfig) -> int:
     """Count a model's numbers without taking memory for them. Shared matrices count once."""
     with torch.device("meta"):
         return sum(parameter.numel() for parameter in bare(config).parameters())
 
 
-@needs_extra()
+@offline()
 def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
-    """Build a model with the library's own initial weights."""
+    """Build a model with the library's own initial weights. Raises DataError."""
     from transformers import AutoModelForCausalLM
 
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(torch_seed)
-        network: Any = AutoModelForCausalLM.from_config(
-            config, dtype=torch.float32, trust_remote_code=False
-        )
+        try:
+            network: Any = AutoModelForCausalLM.from_config(
+                config, dtype=torch.float32, trust_remote_code=False
+            )
+        except (ImportError, MemoryError):
+            raise
+        except Exception as error:  # many values are first used when the layers are built
+            raise config_error(error, config.to_dict()) from error
     return cast("nn.Module", network)
 
 
