@@ -29,6 +29,8 @@ FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", "model.safe
 _CODE: Final = ("*.bin", "*.pt", "*.pth", "*.ckpt", "*.h5", "*.msgpack")
 """Weights in forms that are not read."""
 _CONFIG_BYTES_MAX: Final = 1 << 20
+_TOKENIZER_CONFIG_BYTES_MAX: Final = 16 << 20
+"""Some tokenizers list thousands of added tokens there."""
 _READ_BYTES: Final = 1 << 20
 
 
@@ -88,8 +90,11 @@ def check_files(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
 
 def read_json(path: Path) -> dict[str, Any]:
     """Read a small file of settings. Raises DataError."""
+    limit = (
+        _TOKENIZER_CONFIG_BYTES_MAX if path.name == "tokenizer_config.json" else _CONFIG_BYTES_MAX
+    )
     try:
-        if path.stat().st_size > _CONFIG_BYTES_MAX:
+        if path.stat().st_size > limit:
             raise DataError(f"{path} is larger than any config")
         data = json.loads(path.read_bytes())
     except OSError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -14,18 +15,33 @@ from murmura.protocols.run import HuggingFaceSpec, TurnsSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, merged, save_adapters
+from murmura.swarm.huggingface.allowlist import (
+    allowed_generation_config,
+    allowed_tokenizer_config,
+    selects_hub_kernel,
+)
 from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
 from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.export_config import export_config
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import CONFIG, read_json, small_files_among
 from murmura.swarm.huggingface.network import PREFIX, bare, build_whole
+from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.state.files import replacing, write_all
+
+log = logging.getLogger(__name__)
 
 ABOUT: Final = "murmura.json"
 """Which run the model comes from, beside what other programs read."""
 _SHARD: Final = "5GB"
+_FILTERS: Final = {
+    "generation_config.json": allowed_generation_config,
+    "special_tokens_map.json": allowed_tokenizer_config,
+    "tokenizer_config.json": allowed_tokenizer_config,
+}
 
 
+@offline()
 def save_folder(
     path: Path,
     model: HuggingFaceSpec,
@@ -52,8 +68,7 @@ def save_folder(
     source = Path(model.folder)
     named = {name.removeprefix(PREFIX): tensor for name, tensor in parameters.items()}
     adapts = model.lora is not None and not merge
-    if (path / (CONFIG if adapts else ADAPTER_CONFIG)).exists():
-        raise DataError(f"{path} holds a model of another form: name a new folder")
+    _check_export(path, source, adapts=adapts)
     network = None if adapts else _whole(model, named)
     path.mkdir(parents=True, exist_ok=True)
     # First, so that a folder that was broken off is known as ours.
@@ -65,11 +80,8 @@ def save_folder(
     else:
         with quietly():
             network.save_pretrained(path, max_shard_size=_SHARD)
-        config = _as_it_was(read_json(path / CONFIG), read_json(source / CONFIG))
-        _write_json(path / CONFIG, config)
-    for name in small_files_among([file.name for file in source.iterdir()]):
-        if name != CONFIG:
-            shutil.copyfile(source / name, path / name)
+        _write_json(path / CONFIG, export_config(source, network))
+    _copy_small_files(source, path)
     if turns is not None and not has_template(source):
         (path / TEMPLATE).write_text(template_of(turns), "utf-8")
     return sum(file.stat().st_size for file in path.iterdir() if file.is_file())
@@ -90,11 +102,35 @@ def _whole(model: HuggingFaceSpec, named: Mapping[str, Tensor]) -> Any:
     return network
 
 
-def _as_it_was(saved: dict[str, Any], before: dict[str, Any]) -> dict[str, Any]:
-    """Give back what a run leaves out while it trains."""
-    return saved | {key: value for key, value in before.items() if "drop" in key}
+def _check_export(path: Path, source: Path, *, adapts: bool) -> None:
+    """Refuse an export that would damage the base model, mix two forms, or be unsafe to load."""
+    if path.resolve() == source.resolve():
+        raise DataError(f"{path} is this run's base model: export to a different directory")
+    if (path / (CONFIG if adapts else ADAPTER_CONFIG)).exists():
+        held, suffix = ("a full model", "adapters") if adapts else ("LoRA adapters", "merged")
+        raise DataError(
+            f"{path} already contains an export in another form ({held}): export to a different directory, such as"
+            f" {path}-{suffix}, or delete {path} first"
+        )
+    if adapts and selects_hub_kernel(read_json(source / CONFIG)):
+        raise DataError(
+            f"loading these adapters would read {source / CONFIG}, which can make transformers download and run"
+            " code: use `murmura export --merged`, which writes a filtered config"
+        )
+
+
+def _copy_small_files(source: Path, path: Path) -> None:
+    """Copy the tokenizer and the generation settings, keeping only allowed keys."""
+    for name in small_files_among([file.name for file in source.iterdir()]):
+        if name in _FILTERS:
+            try:
+                _write_json(path / name, _FILTERS[name](read_json(source / name)))
+            except DataError as error:
+                log.warning("%s is not copied to the export: %s", name, error)
+        elif name != CONFIG:
+            shutil.copyfile(source / name, path / name)
 
 
 def _write_json(path: Path, data: Mapping[str, Any]) -> None:
     with replacing(path) as file:
-        write_all(file, json.dumps(data, indent=2, sort_keys=True).encode() + b"\n")
+        write_all(file, json.dumps(data, indent=2).encode() + b"\n")

@@ -10,13 +10,14 @@ import pytest
 import torch
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.folder import GGUF_SUFFIX
+from murmura.swarm.huggingface.folder import GGUF_SUFFIX, read_json
 from murmura.swarm.huggingface.gguf import unpack_gguf
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
 from murmura.swarm.huggingface.tokens import open_tokenizer
 from tests.swarm.huggingface.folders import LETTER, SIZES, make_folder
 from tests.swarm.huggingface.test_network import TOKENS
+from tests.swarm.huggingface.test_saving import export
 
 gguf = pytest.importorskip("gguf", reason="the extra `huggingface` is not installed")
 
@@ -89,3 +90,9 @@ def test_what_is_no_such_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(DataError, match="unpacked"):
         unpack_gguf(file)
     assert not (tmp_path / "letter").exists()
+
+
+def test_its_export_has_the_legacy_rope_base(tmp_path: Path) -> None:
+    source = make_folder(tmp_path / "source", tie_word_embeddings=True)
+    export(unpack_gguf(write_gguf(source, tmp_path / f"tiny{GGUF_SUFFIX}")), tmp_path / "tuned")
+    assert read_json(tmp_path / "tuned" / "config.json")["rope_theta"] == 10000

@@ -1,0 +1,69 @@
+"""Models are opened without hub access, and the rest of the process keeps its own."""
+
+from __future__ import annotations
+
+import os
+import pkgutil
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.chat import turns_of
+from murmura.swarm.huggingface.hub import download
+from murmura.swarm.huggingface.text_model import open_folder
+from tests.swarm.huggingface.folders import make_folder
+from tests.swarm.huggingface.test_saving import export
+
+hub = pytest.importorskip("huggingface_hub")
+
+
+@pytest.fixture(autouse=True)
+def _online(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hub.constants, "HF_HUB_OFFLINE", False)
+    monkeypatch.delenv("USE_HUB_KERNELS", raising=False)
+
+
+def is_offline() -> bool:
+    return bool(hub.is_offline_mode())
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "transformers.PreTrainedConfig.__post_init__",
+        "transformers.PreTrainedModel.post_init",
+        "transformers.PreTrainedModel.save_pretrained",
+        "transformers.PreTrainedTokenizerFast.__init__",
+        "peft.LoraConfig.__post_init__",
+    ],
+)
+def test_only_the_opening_thread_is_offline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str
+) -> None:
+    source = make_folder(tmp_path / "model")
+    original, seen = pkgutil.resolve_name(target), set()
+
+    def spy(*args: Any, **kwargs: Any) -> Any:
+        with ThreadPoolExecutor() as other:
+            seen.add((is_offline(), other.submit(is_offline).result()))
+        return original(*args, **kwargs)
+
+    monkeypatch.setattr(target, spy)
+    turns_of(source)
+    export(source, tmp_path / "whole")
+    export(source, tmp_path / "adapters", rank=2)
+    open_folder(tmp_path / "adapters")
+    assert seen == {(True, False)}
+
+
+def test_access_is_restored_after_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "config.json").write_text("{}")
+    with pytest.raises(DataError):
+        open_folder(tmp_path)
+    assert hub.constants.HF_HUB_OFFLINE is False
+    assert "USE_HUB_KERNELS" not in os.environ
+    monkeypatch.setattr(hub, "snapshot_download", lambda name, **_: "" if is_offline() else name)
+    assert download("owner/model") == Path("owner/model")
