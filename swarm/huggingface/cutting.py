@@ -17,9 +17,9 @@ from safetensors import SafetensorError, safe_open
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, bare, build_whole
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.folder import weights_among
-from murmura.swarm.huggingface.network import PREFIX, CausalLm, bare, build_whole
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.cut import Cut, cut_of
 

@@ -1,82 +1,25 @@
-"""A model of `transformers` as one that a run can train: built from a folder's config, with its weights or from the seed."""
+"""Build the model that a run names: whole or one pipeline stage, with its adapters."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, cast
-
-import torch
-import torch.nn.functional as F
-from safetensors import SafetensorError
-from safetensors.torch import load_file
-from torch import Tensor, nn
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters
-from murmura.swarm.huggingface.config import config_error, open_config
-from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.folder import has_weights, weights_among
-from murmura.swarm.huggingface.offline import offline
-from murmura.swarm.models.contract import StageModule
+from murmura.swarm.huggingface.causal_lm import (
+    PREFIX,
+    WHOLE,
+    CausalLm,
+    bare,
+    build_whole,
+    count_parameters,
+)
+from murmura.swarm.huggingface.cutting import build_cut
+from murmura.swarm.huggingface.folder import has_weights
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.models.initial import fill_uniform
 
-if TYPE_CHECKING:
-    from transformers import PreTrainedConfig
-
-PREFIX: Final = "network."
-"""Of the parameters' names here, before those that `transformers` has for them."""
-WHOLE: Final = Cut(range(0), is_first=True, is_last=True)
-"""Holds both ends, and whatever is between them."""
-_USUAL_DEVIATION: Final = 0.02
-_NOT_LEARNED: Final = -100
-_ANSWERS_MIN: Final = 2.0**-12
-"""Tokens in a sequence, on average: fewer are not claimed by anybody whose data is right."""
-
-
-class CausalLm(StageModule):
-    """A model, or one stage of it: what its first stage takes are tokens (B, T), what its last one gives logits (B, T, vocabulary).
-
-    Args:
-      network: what is there of it.
-    """
-
-    def __init__(self, network: nn.Module, cut: Cut = WHOLE) -> None:
-        super().__init__()
-        self.network = network
-        self._cut = cut
-
-    def forward(self, x: Tensor) -> Tensor:
-        """Map tokens or activations (B, T, width) to activations or logits."""
-        given = {"input_ids": _tokens(x)} if self._cut.is_first else {"inputs_embeds": x}
-        if self._cut.is_last:
-            return cast("Tensor", self.network(**given, use_cache=False).logits)
-        base = getattr(self.network, str(self.network.base_model_prefix))
-        return cast("Tensor", base(**given, use_cache=False).last_hidden_state)
-
-    def loss(self, x: Tensor, targets: Tensor) -> Tensor:
-        """Return each sequence's mean cross entropy in nats per token, (B,).
-
-        Of conversations (`swarm.data.sequences`) the mean of all these is that over the step's answer tokens.
-        """
-        logits = self(x).transpose(1, 2)  # (B, vocabulary, T)
-        learned = targets.long().masked_fill(targets < 0, _NOT_LEARNED)
-        losses = F.cross_entropy(logits, learned, ignore_index=_NOT_LEARNED, reduction="none")
-        return losses.mean(dim=1) * _share_of_answers(targets)
-
-
-def _tokens(x: Tensor) -> Tensor:
-    """Return tokens as a model takes them, whether they are learned or not."""
-    tokens = x.long()
-    return torch.where(tokens < 0, ~tokens, tokens)
-
-
-def _share_of_answers(targets: Tensor) -> Tensor:
-    """Return by what to multiply each sequence's mean loss, (B,): 1 but for conversations."""
-    first = targets[:, 0].int()
-    answers = -first.view(torch.float32)
-    return torch.where(first < 0, targets.size(1) / answers.clamp(min=_ANSWERS_MIN), 1.0)
+__all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count_parameters"]
 
 
 def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
@@ -87,97 +30,7 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     if cut.is_first and cut.is_last:
         module = build_whole(folder, seed=seed, tied=spec.tied)
     else:
-        from murmura.swarm.huggingface.cutting import build_cut
-
         module = build_cut(folder, cut, seed=seed)
     if spec.lora is not None:
         add_adapters(module.network, spec.lora)
     return module
-
-
-@offline()
-def build_whole(folder: Path, *, seed: int, tied: bool | None = None) -> CausalLm:
-    """Build the model of a folder in float32, on the CPU. Without weights there, they depend on the seed alone. Raises DataError.
-
-    Args:
-      tied: whether embedding and output are to be one matrix; None: as the folder has it.
-    """
-    config = open_config(folder, tied=tied)
-    weights = weights_among([path.name for path in folder.iterdir()])
-    if not weights:
-        return _from_seed(config, seed)
-    count_parameters(config)  # reports a bad config before the weights are read
-    network = _with_weights(open_config(folder), [folder / name for name in weights])
-    if not config.tie_word_embeddings:
-        _untie(cast("Any", network))
-    return CausalLm(network)
-
-
-def _untie(network: Any) -> None:
-    """Give the output a matrix of its own, which begins as the embedding's."""
-    output = network.get_output_embeddings()
-    if output.weight is network.get_input_embeddings().weight:
-        output.weight = nn.Parameter(output.weight.detach().clone())
-    network.config.tie_word_embeddings = False
-
-
-@offline()
-def count_parameters(config: PreTrainedConfig) -> int:
-    """Count a model's numbers without taking memory for them. Shared matrices count once."""
-    with torch.device("meta"):
-        return sum(parameter.numel() for parameter in bare(config).parameters())
-
-
-@offline()
-def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
-    """Build a model with the library's own initial weights. Raises DataError."""
-    from transformers import AutoModelForCausalLM
-
-    with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(torch_seed)
-        try:
-            network: Any = AutoModelForCausalLM.from_config(
-                config, dtype=torch.float32, trust_remote_code=False
-            )
-        except (ImportError, MemoryError):
-            raise
-        except Exception as error:  # many values are first used when the layers are built
-            raise config_error(error, config.to_dict()) from error
-    return cast("nn.Module", network)
-
-
-def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
-    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
-
-    try:
-        tensors = {name: t for file in files for name, t in load_file(file).items()}
-        # Without a folder's name the library looks at nothing but what it is given.
-        with quietly():
-            network, told = MODEL_FOR_CAUSAL_LM_MAPPING[type(config)].from_pretrained(
-                None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
-            )  # fmt: skip
-    except (SafetensorError, OSError) as error:
-        raise DataError(f"the weights in {files[0].parent} cannot be read: {error}") from error
-    except (ValueError, RuntimeError, KeyError, TypeError) as error:
-        raise DataError(
-            f"the weights in {files[0].parent} do not fit their config: {str(error)[:200]}"
-        ) from error
-    if lacking := sorted(told["missing_keys"]):
-        raise DataError(
-            f"the weights in {files[0].parent} lack {len(lacking)} tensors of the model, {lacking[0]} among them"
-        )
-    return cast("nn.Module", network).train()
-
-
-def _from_seed(config: PreTrainedConfig, seed: int) -> CausalLm:
-    """Draw the weights as all kinds of models here do, so that peers begin with the same bits.
-
-    What an architecture does not draw, such as the ones of a norm, stays: it is the same in two that are built.
-    """
-    module, other = CausalLm(bare(config)), CausalLm(bare(config, 1))
-    deviation = float(getattr(config, "initializer_range", 0.0) or _USUAL_DEVIATION)
-    others = dict(other.named_parameters())
-    for name, parameter in module.named_parameters():
-        if not torch.equal(parameter, others[name]):
-            fill_uniform(parameter, name=name, deviation=deviation, seed=seed)
-    return module.train()
