@@ -70,7 +70,8 @@ def _read_kept(path: Path) -> RunSpec:
         raise file_error(error, f"cannot read the run {path}", missing=ConfigError) from error
     except (ValueError, RemoteProtocolError) as error:
         raise ConfigError(
-            f"{path} is not what a node has kept of a run: {error}", "name the run file with --run"
+            f"{path} is not what a node has kept of a run: {error}",
+            "pass the run file: `murmura run --run FILE`",
         ) from error
 
 
@@ -163,13 +164,21 @@ def data_place(config: NodeConfig) -> str:
     """
     if config.data or not config.run:
         return config.data
+    pattern = written_pattern(config)
+    return pattern and beside(pattern, Path(config.run).expanduser().parent)
+
+
+def written_pattern(config: NodeConfig) -> str:
+    """Return `data.pattern` of this node's own run file, or an empty string."""
+    if not config.run:
+        return ""
     path = Path(config.run).expanduser()
     try:
         data = read_toml_file(path, "the run file", bytes_max=FILE_BYTES_MAX).data.get("data")
     except NodeError:  # told where the run is read
         return ""
     pattern = data.get("pattern") if isinstance(data, dict) else None
-    return beside(pattern, path.parent) if isinstance(pattern, str) else ""
+    return pattern if isinstance(pattern, str) else ""
 
 
 def memory_max_bytes(config: NodeConfig) -> int | None:
@@ -196,8 +205,8 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     if is_within(pattern, node_options.data_folders):
         return None
     return (
-        f"this run wants to read {pattern!a}, which nobody here has allowed; start this node with `--data PATH` if you"
-        " keep its text, with `--data-folders FOLDER` to allow runs to name files there, or with `--no-train`"
+        f"this run wants to read {pattern!a}, which nobody here has allowed; start this node with `murmura run --data PATH` if you"
+        " keep its text, with `murmura run --data-folders FOLDER` to allow runs to name files there, or with `murmura run --no-train`"
     )
 
 
@@ -207,7 +216,9 @@ def check_wishes(spec: RunSpec, node_options: NodeOptions) -> None:
         return  # a helper takes no part in the mode
     info = info_of(spec.mode)
     if node_options.device.startswith("cuda") and not info.takes_device:
-        raise ConfigError(f"the mode {spec.mode} computes on the processor", "leave --device away")
+        raise ConfigError(
+            f"the mode {spec.mode} computes on the processor", "use `murmura run --device cpu`"
+        )
     try:
         info.check_wishes(spec, node_options)
     except ValueError as error:

@@ -1,7 +1,7 @@
 """The run that this state folder's node was last in, so that `murmura run` alone goes on with it.
 
 Kept are the settings that named it, as far as they would be given again: a run file (its content is in the run's folder),
-an invite, more addresses. What a setting says today goes before all of this.
+an invite, more addresses, and where its data is. What a setting says today goes before all of this.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from murmura.node.errors import NodeError
 from murmura.node.host.config import Effective, Multiaddr, NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import Paths
+from murmura.node.run.file import data_place, written_pattern
 from murmura.node.run.membership import kept_addresses
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -38,14 +39,21 @@ class LastRun:
     """The run file that was given, as an absolute path; empty when the run was fetched from others."""
     join: Annotated[str, Size(0, 4096)] = ""
     bootstrap: Annotated[tuple[Multiaddr, ...], Size(0, 32)] = ()
+    data: Annotated[str, Size(0, 4096)] = ""
+    """The absolute location of the run's data, unless the run itself names it."""
+    data_folders: tuple[str, ...] = ()
 
 
 def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
     """Note what this start was told. A disk that is full now must not keep the node from starting."""
-    if config.run and Path(config.run) == paths.kept_run(run):
-        return  # it goes on with the run of last time, which is noted
-    last = LastRun(
-        run=bytes(run), file=_absolute(config.run), join=config.join, bootstrap=config.bootstrap
+    resumed = bool(config.run) and Path(config.run) == paths.kept_run(run)
+    last = _read(paths.last_run) if resumed else None
+    if last is None or last.run != bytes(run):
+        last = LastRun(
+            run=bytes(run), file=_absolute(config.run), join=config.join, bootstrap=config.bootstrap
+        )
+    last = dataclasses.replace(
+        last, data=_data(config), data_folders=tuple(map(_absolute, config.data_folders))
     )
     try:
         write_atomically(paths.last_run, bytes(msgpack.packb(encode(last))))
@@ -70,6 +78,8 @@ def with_last_run(effective: Effective) -> Effective:
         run=str(kept) if last.file and kept.exists() else "",
         join=config.join or last.join,
         bootstrap=config.bootstrap or last.bootstrap,
+        data=config.data or last.data,
+        data_folders=config.data_folders or last.data_folders,
     )
     return dataclasses.replace(effective, config=config)
 
@@ -80,8 +90,18 @@ def last_run_of(paths: Paths) -> RunID | None:
     return RunID(last.run) if last is not None else None
 
 
+def _data(config: NodeConfig) -> str:
+    """Return where the data is, in a form that holds in any working directory."""
+    if place := data_place(config):
+        return _absolute(place)
+    pattern = written_pattern(config)
+    return "" if _absolute(pattern) == pattern else _absolute(pattern)
+
+
 def _absolute(file: str) -> str:
-    return str(Path(file).expanduser().absolute()) if file else ""
+    if not file or file.startswith("{stdlib}"):
+        return file
+    return str(Path(file).expanduser().absolute())
 
 
 def _is_same_file(before: str, now: str) -> bool:

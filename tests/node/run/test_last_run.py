@@ -112,5 +112,32 @@ def test_a_damaged_note_or_run_is_said_and_harms_nothing(tmp_path: Path) -> None
     effective.paths.last_run.write_bytes(b"\xff")
     assert start(tmp_path)[1].run_id == before.run_id
     effective.paths.kept_run(before.run_id).write_bytes(b"\xff")
-    with pytest.raises(ConfigError, match="name the run file with --run"):
+    with pytest.raises(ConfigError, match="pass the run file: `murmura run --run FILE`"):
         start(tmp_path)
+
+
+def test_a_joiner_remembers_where_its_text_is(tmp_path, monkeypatch):
+    invite = start(tmp_path / "first", run=run_file(tmp_path))[1].invite([FAR]).to_text()
+    monkeypatch.chdir(tmp_path)
+    start(tmp_path, join=invite, data="copy", data_folders=["allowed"])
+    monkeypatch.chdir("/")
+    for _ in range(2):
+        options = options_of(start(tmp_path)[0].config)
+        assert options.data == str(tmp_path / "copy")
+        assert options.data_folders == (str(tmp_path / "allowed"),)
+    start(tmp_path, data="/moved")
+    assert start(tmp_path)[0].config.data == "/moved"
+    start(tmp_path, join=invite)  # naming the run again starts from the flags alone
+    assert start(tmp_path)[0].config.data == ""
+
+
+@pytest.mark.parametrize("beside_the_file", [True, False])
+def test_a_founder_finds_a_relative_text_from_any_directory(tmp_path, monkeypatch, beside_the_file):
+    (tmp_path / "letters.txt").write_text("Dear friend")
+    monkeypatch.chdir(tmp_path if beside_the_file else "/")
+    start(tmp_path, run=run_file(tmp_path, RUN_TOML.replace("{stdlib}/**/*.py", "letters.txt")))
+    monkeypatch.chdir("/")
+    for _ in range(2):
+        assert options_of(start(tmp_path)[0].config).data == str(tmp_path / "letters.txt")
+    start(tmp_path, data="/moved")
+    assert start(tmp_path)[0].config.data == "/moved"
