@@ -78,7 +78,7 @@ class Paths:
         if len(os.fsencode(self.socket)) > SOCKET_PATH_BYTES_MAX:
             raise ConfigError(
                 f"the control socket's path {self.socket} is longer than {SOCKET_PATH_BYTES_MAX} bytes",
-                "choose a shorter folder with --runtime-dir",
+                "choose a shorter path with MURMURA_RUNTIME_DIR or `murmura run --runtime-dir DIR`",
             )
         make_private_dir(self.state_dir, "--state-dir")
         make_private_dir(self.runtime_dir, "--runtime-dir")
@@ -169,6 +169,6 @@ def _xdg(environ: Mapping[str, str], name: str, fallback: str) -> Path:
     if not _names_folder(environ, "HOME"):
         raise ConfigError(
             f"neither {name} nor HOME names a folder",
-            "set one of them, or choose a folder with --state-dir",
+            "set one of them, or choose a directory with MURMURA_STATE_DIR or `murmura run --state-dir DIR`",
         )
     return Path(environ["HOME"]) / fallback

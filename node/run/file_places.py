@@ -54,11 +54,7 @@ def who_gets(data: TextSpec, *, private: bool, shared: bool) -> str:
       private: only who has an invite takes part.
       shared: the setting `share_text`.
     """
-    how = (
-        "`murmura invite` prints what lets others join"
-        if private
-        else "the line above lets others join"
-    )
+    how = "`murmura invite` prints the invite for other peers"
     if not isinstance(data, DocumentsSpec) or not (private or shared):
         more = ", unless this node is started with --share-text or --private"
         more = more if isinstance(data, DocumentsSpec) else ""

@@ -46,7 +46,7 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, room_bytes: int | None = No
         raise ConfigError(
             f"{least.name} of run {spec.name} has {least.parameters:,} parameters and takes"
             f" {_text_of(least.memory_bytes)} with optimizer and gradient; there are {_text_of(room)} for it here",
-            "take a smaller model or more stages, or --no-host to train only",
+            "take a smaller model or more stages, or use `murmura run --no-host` to train only",
         )
     return f"{least.name} takes {_text_of(least.memory_bytes)}, {_text_of(room)} are there"
 

@@ -174,7 +174,7 @@ def resolve(
     if spec is not None and invite is not None and spec.run_id != invite.run:
         raise ConfigError(
             f"the run file {config.run} is run {spec.run_id.short}, the invite is for run {invite.run.short}",
-            "leave one of --run and --join away",
+            "use either `murmura run --run FILE` or `murmura run --join INVITE`",
         )
     run_id = spec.run_id if spec is not None else invite.run if invite is not None else None
     assert run_id is not None
@@ -190,7 +190,7 @@ def resolve(
     if invite is not None and not (addresses or remembered or others or config.new_swarm):
         raise ConfigError(
             "this invite names no address, so it leads to nobody",
-            "ask for a fresh one, made while that node has a network, or name a peer with --bootstrap",
+            "ask for a fresh one, made while that node has a network, or name a peer with `murmura run --bootstrap MULTIADDR`",
         )
     if spec is not None:
         spec = with_model_folder(spec, config.model, folder)
@@ -215,7 +215,7 @@ def _read_invite(config: NodeConfig) -> Invite | None:
         return invite_from_text(config.join)
     except InviteError as error:
         raise ConfigError(
-            f"--join: {error}", "ask for a fresh one: `murmura invite` prints it"
+            f"invalid invite: {error}", "ask for a fresh one: `murmura invite` prints it"
         ) from error
 
 

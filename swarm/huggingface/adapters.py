@@ -134,7 +134,7 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     if base is None or not base.is_dir():
         raise DataError(
             f"the adapters in {folder} are for the model {named!a}, which is not on this machine: fetch it (`hf download`),"
-            f" or write its folder into {ADAPTER_CONFIG}, or export with --merged"
+            f" or write its folder into {ADAPTER_CONFIG}, or use `murmura export PATH --merged`"
         )
     adapters = {
         f"{name.removeprefix(_PREFIX).removesuffix('.weight')}.{_NAME}.weight": tensor

@@ -83,7 +83,7 @@ def check_files(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
     if found != sha256:
         raise DataError(
             f"the model in {folder} is not the one that this run trains: its hash is {found}, the run names {sha256};"
-            " point `model` (or --model) at the run's own, with the same config, tokenizer and weights"
+            " point the `model` setting (`murmura run --model DIR`) at the run's own, with the same config, tokenizer and weights"
         )
     return files
 

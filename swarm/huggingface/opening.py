@@ -69,7 +69,9 @@ def open_tokens(
       kept_in: a folder that keeps the tokens for the next start.
     """
     if not spec.folder:
-        raise DataError("this run's model is not on this machine: --model names its folder")
+        raise DataError(
+            "this run's model is not on this machine: point the `model` setting (`murmura run --model DIR`) at it"
+        )
     folder = Path(spec.folder).expanduser()
     check_files(folder, spec.sha256)
     config = open_config(folder, tied=spec.tied)

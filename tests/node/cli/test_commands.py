@@ -272,7 +272,7 @@ def test_a_wrong_command_line_exits_2(
     [
         (["run"], "no run to take part in"),
         (["run", "--threads", "0"], "flag --threads: threads: must be 1 to 1024"),
-        (["run", "--join", "murmura1xyz"], "--join:"),
+        (["run", "--join", "murmura1xyz"], "invalid invite:"),
         (["run", "--run", "/nowhere/run.toml"], "cannot read the run file"),
         (["config", "check", "/nowhere/run.toml"], "cannot read the run file"),
     ],

@@ -56,12 +56,14 @@ def test_remembered_peers_make_a_restart_a_return(tmp_path: Path) -> None:
 def test_an_invite_and_a_run_file_must_name_one_run(tmp_path: Path) -> None:
     invite = membership(tmp_path, run=run_file(tmp_path)).invite([FAR]).to_text()
     other = run_file(tmp_path, "seed = 9\n" + RUN_TOML)
-    with pytest.raises(ConfigError, match="leave one of --run and --join away"):
+    with pytest.raises(
+        ConfigError, match="use either `murmura run --run FILE` or `murmura run --join INVITE`"
+    ):
         membership(tmp_path, run=other, join=invite)
 
 
 def test_a_mistyped_invite_is_a_config_error(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"(?s)--join: .*checksum.*murmura invite"):
+    with pytest.raises(ConfigError, match=r"(?s)invalid invite: .*checksum.*murmura invite"):
         membership(tmp_path, join="murmura1abcdefgh")
 
 
