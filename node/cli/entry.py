@@ -75,10 +75,13 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         labels = {name: f"{name}, {alias}" for alias, name in ALIASES.items()}
         width = max(map(len, [*COMMANDS, *labels.values()]))
-        for heading, group in _GROUPS.items():
-            rows = [(labels.get(name, name).ljust(width), text) for name, text in group.items()]
-            with formatter.section(heading):
-                formatter.write_dl(rows)
+        # One unbroken "Commands:" section, as in any click program: scripts read the names from it.
+        with formatter.section("Commands"):
+            for heading, group in _GROUPS.items():
+                formatter.write(f" {heading}:\n")
+                formatter.write_dl(
+                    [(labels.get(name, name).ljust(width), text) for name, text in group.items()]
+                )
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -93,10 +96,7 @@ class LazyGroup(click.Group):
 
 def _print_version(ctx: click.Context, _param: click.Parameter, given: bool) -> None:
     if given and not ctx.resilient_parsing:
-        from murmura.node.cli.commands.version import command
-
-        ctx.invoke(command, as_json=False)
-        ctx.exit()
+        ctx.exit(run(["version"]))
 
 
 @click.group(
