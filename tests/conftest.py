@@ -1,6 +1,37 @@
-"""For all tests: on cores that others use as well, an example may take long. Each run tries the same ones."""
+"""Settings for all tests."""
 
+import gc
+import logging
+import os
+
+import pytest
 from hypothesis import settings
 
+os.environ["MURMURA_NOTICES"] = "off"  # never poll a cloud's metadata service
+os.environ.setdefault("OMP_NUM_THREADS", "1")  # the workers of pytest-xdist already use every core
+os.environ.setdefault("OMP_WAIT_POLICY", "passive")  # where a test asks for more threads
+
+# An example may be slow on a busy machine, and every run tries the same examples.
 settings.register_profile("murmura", deadline=None, derandomize=True)
 settings.load_profile("murmura")
+
+
+@pytest.fixture(autouse=True)
+def _restore_logging():
+    """Entry points configure the root logger, which must not affect the next test in this process."""
+    root = logging.getLogger()
+    handlers, level = root.handlers[:], root.level
+    yield
+    root.handlers[:] = handlers
+    root.setLevel(level)
+
+
+def pytest_make_parametrize_id(val, argname):
+    """Keep file contents out of test ids: archives contain the time, and workers must agree on ids."""
+    return argname if isinstance(val, bytes) and len(val) > 16 else None
+
+
+def pytest_collection_finish():
+    """Exempt the imported libraries from garbage collection, whose pauses would look like dead peers."""
+    gc.collect()
+    gc.freeze()

@@ -36,6 +36,7 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import open_resources
 from murmura.swarm.verification.verifier import Verifier
+from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
@@ -202,4 +203,4 @@ def play(folder: Path, script: Callable[[Swarm], Awaitable[None]]) -> None:
                 await script(Swarm(network, nursery, folder))
                 nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)

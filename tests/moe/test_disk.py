@@ -17,6 +17,7 @@ from murmura.protocols.moe import returning
 from murmura.protocols.moe.generation import changes
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.state.checkpoint import FOLDER
+from tests import virtual_time
 from tests.moe.keepers import UIDS, Keeping, keepers, spread, train, until
 
 pytestmark = pytest.mark.trio
@@ -74,7 +75,7 @@ def test_a_run_that_lost_power_everywhere_goes_on_where_it_was(tmp_path: Path) -
             assert not any(core.created or core.lost or core.adopted for core in cores)
             assert {changes(e) for core in cores for e in core.hosting.values()} == {2}
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_node_that_never_comes_back_is_waited_for_then_its_keepers_disks_have_its_experts(
@@ -99,7 +100,7 @@ def test_a_node_that_never_comes_back_is_waited_for_then_its_keepers_disks_have_
             assert sum(one.keeper.core.adopted for one in found) == len(orphans)
             assert not any(one.keeper.core.created for one in found)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.soak
@@ -136,7 +137,7 @@ def test_who_comes_back_late_leaves_an_expert_to_who_has_adopted_it(
             }
             assert versions == {uid: 5 if uid in theirs else 3 for uid in UIDS}
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.soak
@@ -152,7 +153,7 @@ def test_what_was_seen_of_hosts_may_be_lost(tmp_path: Path) -> None:
             assert all(equal(state_of(found, uid), before[uid]) for uid in UIDS)
             assert not any(one.keeper.core.created for one in found)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def changed(path: Path, **fields: object) -> None:
@@ -184,7 +185,7 @@ def test_a_file_that_its_host_has_not_signed_is_refused_and_the_one_before_it_us
             offer = found[0].keeper.kept.get(uid)
             assert offer is None or offer.version < 3
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.soak
@@ -204,7 +205,7 @@ def test_an_expert_that_was_handed_over_leaves_the_disk_after_a_while(
             assert all(f"expert/{uid}" in on_disk(tmp_path, leaving) for uid in gone)
             await until(lambda: not any(f"expert/{u}" in on_disk(tmp_path, leaving) for u in gone))
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.soak
@@ -223,4 +224,4 @@ def test_what_was_handed_over_is_left_to_who_has_it_though_he_comes_back_later(
             await trio.sleep(1.0)
             assert not found[0].hosted & given
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -14,6 +14,7 @@ from murmura.protocols.moe.messages import Output, encode_message
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.tensors.wire import from_wire, to_wire
+from tests import virtual_time
 from tests.moe.nodes import (
     GRID,
     WIDTH,
@@ -79,7 +80,7 @@ def test_outputs_and_gradients_are_those_of_the_same_mixture_in_one_process(k: i
                     moved = parameter - (0.1 * grad if grad is not None else 0.0)
                     torch.testing.assert_close(own.detach(), moved.detach())
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_whole_sample_goes_to_the_experts_of_its_mean() -> None:
@@ -94,7 +95,7 @@ def test_a_whole_sample_goes_to_the_experts_of_its_mean() -> None:
                 module = expert_of(UIDS[int(best[sample])])
                 torch.testing.assert_close(y[sample], module(x[sample]))
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_rows_that_need_no_gradient_still_train_the_experts() -> None:
@@ -105,7 +106,7 @@ def test_rows_that_need_no_gradient_still_train_the_experts() -> None:
             await in_thread(lambda: layer(rows()).sum().backward())
             assert sum(e.stats.steps for n in made[1:] for e in n.peer.server.experts.values()) == 4
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_without_gradients_nothing_is_sent_back() -> None:
@@ -121,7 +122,7 @@ def test_without_gradients_nothing_is_sent_back() -> None:
             await in_thread(look)
             assert not any(e.stats.steps for n in made[1:] for e in n.peer.server.experts.values())
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_dead_host_is_left_out_and_reported() -> None:
@@ -145,7 +146,7 @@ def test_a_dead_host_is_left_out_and_reported() -> None:
             torch.testing.assert_close(y, (weights[:, :, None] * outputs).sum(1).detach())
             assert torch.isfinite(grad_x).all()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_rows_whose_experts_all_failed_are_sent_to_others() -> None:
@@ -159,7 +160,7 @@ def test_rows_whose_experts_all_failed_are_sent_to_others() -> None:
             assert torch.isfinite(y).all()
             assert (y.abs().sum(dim=1) > 0).all()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_too_few_answers_are_an_error_that_names_who_was_tried() -> None:
@@ -173,7 +174,7 @@ def test_too_few_answers_are_an_error_that_names_who_was_tried() -> None:
             assert set(caught.value.tried) == set(UIDS)
             assert "ffn.1.0" in str(caught.value)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_no_expert_at_all_is_an_error_too() -> None:
@@ -182,7 +183,7 @@ def test_no_expert_at_all_is_an_error_too() -> None:
             with pytest.raises(TooFewExpertsError, match="none is known to be alive"):
                 await in_thread(layer_of(made[0]), rows())
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.parametrize("lie", ["nan", "shape", "dtype", "huge", "message"])
@@ -218,7 +219,7 @@ def test_an_answer_that_cannot_be_used_is_left_out_counted_and_lowers_the_status
             found = await made[0].peer.network._find(GRID, [[0.0, 0.0]] * 2, 16)
             assert set(found) == set(UIDS[:2]), "it is not chosen for a while"
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_host_that_hangs_costs_its_deadline_and_no_more() -> None:
@@ -235,7 +236,7 @@ def test_a_host_that_hangs_costs_its_deadline_and_no_more() -> None:
             await in_thread(layer, rows())
             assert trio.current_time() - began_s < 0.4, "it is left alone now"
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_an_expert_that_does_not_answer_the_backward_pass_gives_no_gradient() -> None:
@@ -250,7 +251,7 @@ def test_an_expert_that_does_not_answer_the_backward_pass_gives_no_gradient() ->
             assert torch.isfinite(grad_x).all()
             assert grad_x.abs().sum() > 0
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_second_host_of_an_expert_is_asked_when_the_first_is_late() -> None:
@@ -277,7 +278,7 @@ def test_a_second_host_of_an_expert_is_asked_when_the_first_is_late() -> None:
                     break
             assert made[0].peer.network.hedged == 1
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_thread_that_waits_is_sent_back_when_the_node_ends() -> None:
@@ -299,4 +300,4 @@ def test_a_thread_that_waits_is_sent_back_when_the_node_ends() -> None:
             with pytest.raises(BridgeClosedError):
                 await in_thread(layer, rows())
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -22,6 +22,7 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.calls import CallError
+from tests import virtual_time
 from tests.moe.keepers import SPEC, UIDS, Keeping, ask, keepers, spread, train, until
 from tests.moe.nodes import RUN
 from tests.patience import PATIENCE_S
@@ -57,7 +58,7 @@ def test_an_adopted_expert_goes_on_with_parameters_and_optimizer_of_its_last_sna
             assert all(torch.equal(before[name], after[name]) for name in before)
             assert sum(one.keeper.core.lost for one in others) == 0
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.soak
@@ -78,7 +79,7 @@ def test_a_node_that_leaves_hands_over_what_its_experts_know_now() -> None:
             assert host.node.peer.server.experts[uid].hosted.version == 3
             assert changes(host.node.peer.server.experts[uid].epoch) == 2
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_who_leaves_keeps_no_snapshot_any_more_and_the_host_finds_another_keeper() -> None:
@@ -97,7 +98,7 @@ def test_who_leaves_keeps_no_snapshot_any_more_and_the_host_finds_another_keeper
             assert not host.node.guard.faults()
             assert not leaving.node.guard.faults()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_host_that_is_asked_for_a_snapshot_of_its_own_expert_offers_its_newest() -> None:
@@ -115,7 +116,7 @@ def test_a_host_that_is_asked_for_a_snapshot_of_its_own_expert_offers_its_newest
             assert offer is not None
             assert (offer.version, offer.host) == (2, host.node.me)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_offers_that_their_host_did_not_sign_or_that_name_no_expert_are_refused_and_counted() -> (
@@ -148,7 +149,7 @@ def test_offers_that_their_host_did_not_sign_or_that_name_no_expert_are_refused_
                 if offer.epoch == 9
             )
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 async def forged(liar: Keeping, uid: ExpertUID, generation: int) -> SnapshotOffer:
@@ -191,7 +192,7 @@ def test_what_a_stranger_signs_is_neither_kept_nor_adopted_though_it_can_be_fetc
             after = honest.node.peer.server.experts[uid].hosted.snapshot()
             assert all(torch.equal(before[name], after[name]) for name in before)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_snapshot_of_a_host_that_was_replaced_is_not_kept() -> None:
@@ -208,7 +209,7 @@ def test_a_snapshot_of_a_host_that_was_replaced_is_not_kept() -> None:
             assert caught.value.code == "overtaken"
             assert not old.node.guard.faults().get(PeerID(bytes(old.node.me)))
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_two_copies_of_one_expert_may_count_the_same_version_and_each_is_fetched_by_its_generation() -> (
@@ -238,7 +239,7 @@ def test_two_copies_of_one_expert_may_count_the_same_version_and_each_is_fetched
             for offer in (kept, held.offer):
                 assert await third.keeper._state_of(uid, offer, [keeper.node.me])
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_who_gives_way_to_a_better_host_record_keeps_what_the_expert_knows_now() -> None:
@@ -260,4 +261,4 @@ def test_who_gives_way_to_a_better_host_record_keeps_what_the_expert_knows_now()
             after = await host.keeper._state_of(uid, host.keeper.kept[uid], [])
             assert all(torch.equal(before[name], after[name]) for name in before)
 
-    trio.run(main)
+    virtual_time.run(main)

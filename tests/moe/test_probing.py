@@ -21,6 +21,7 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
+from tests import virtual_time
 from tests.moe.keepers import Keeping, keepers, until
 
 pytestmark = pytest.mark.trio
@@ -69,7 +70,7 @@ def test_who_answers_a_probe_or_the_second_one_is_there(
             assert came == [Probe()] * len(answers)
             assert asked.node.me not in asker.keeper.core.membership.down
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.parametrize(
@@ -87,4 +88,4 @@ def test_who_answers_neither_of_two_probes_is_down_until_it_answers_a_later_one(
             await until(lambda: asked.node.me not in core.membership.down)
             assert came == [Probe()] * 3
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -16,6 +16,7 @@ from murmura.protocols.moe.messages import EXPERT_SERVICE, Average, ReplicaWante
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.calls import CallError, Refusal
 from murmura.swarm.tensors.wire import to_wire
+from tests import virtual_time
 from tests.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until
 from tests.moe.nodes import in_thread
 from tests.patience import PATIENCE_S
@@ -69,7 +70,7 @@ def test_host_and_replica_step_each_by_itself_and_are_averaged() -> None:
             assert uid not in replica.hosted, "a replica is no host"
             assert replica.node.peer.server.experts[uid].stats.steps == 3
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_calls_go_to_both_and_go_on_when_the_host_is_gone() -> None:
@@ -106,7 +107,7 @@ def test_calls_go_to_both_and_go_on_when_the_host_is_gone() -> None:
             later = [answered.peer for _ in range(8) if (answered := await call()) is not None]
             assert replica.node.me in later, "before anybody has adopted it"
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_nobody_makes_itself_a_replica_and_what_is_no_vector_of_the_expert_is_blamed() -> None:
@@ -159,7 +160,7 @@ def test_nobody_makes_itself_a_replica_and_what_is_no_vector_of_the_expert_is_bl
                     deadline_s=5.0,
                 )
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_replica_that_leaves_is_named_no_more_at_once() -> None:
@@ -179,4 +180,4 @@ def test_a_replica_that_leaves_is_named_no_more_at_once() -> None:
             assert leaving.node.me not in {peer for of in named for peer in of}
             assert spread(others)
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -16,6 +16,7 @@ from murmura.moe.second_opinion import is_far
 from murmura.protocols.moe import dispatch
 from murmura.protocols.moe.generation import next_generation
 from murmura.swarm.calls import Refusal
+from tests import virtual_time
 from tests.moe.keepers import WIDTH, Keeping, keepers, spread, train, until
 from tests.patience import PATIENCE_S
 
@@ -94,7 +95,7 @@ def test_an_expert_is_taken_back_from_who_claims_and_withholds_it(
             assert taken.hosted.version >= 3
             assert torch.equal(taken.hosted.flat, before.hosted.flat)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.trio
@@ -128,4 +129,4 @@ def test_who_keeps_an_expert_takes_it_from_a_host_that_answers_wrongly(
                     assert host.hosted
                     assert not any(one.keeper.opinion._strikes for one in others)
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -18,6 +18,7 @@ from murmura.node.services import ServiceGroup
 from murmura.swarm.collective.info import OUTER
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
+from tests import virtual_time
 from tests.node.nodes import World, invite_of, open_world
 from tests.patience import PATIENCE_S
 
@@ -79,7 +80,7 @@ def play(folder: Path, script: Callable[[World], Awaitable[None]]) -> None:
                 await script(world)
                 world.nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 async def pair(world: World, run_file: Path) -> list[TrainingService]:

@@ -13,6 +13,7 @@ import trio
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.training import TrainingService, build_services
 from murmura.node.errors import ConfigError, NodeError
+from tests import virtual_time
 from tests.node.nodes import invite_of, open_world
 from tests.node.runs import write_right_run
 from tests.patience import PATIENCE_S
@@ -57,7 +58,7 @@ def test_a_run_that_is_over_says_so_once_in_the_log(
             )
             nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)
     assert [line for line in caplog.messages if "complete" in line] == [
         "the run is complete: steps=2, `murmura export PATH` writes it"
     ]
@@ -82,7 +83,7 @@ def test_a_node_that_leaves_with_the_only_copy_of_a_stage_says_that_it_is_asked_
             assert status["member"]
             nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_one_who_joins_learns_that_there_is_no_such_stage_and_hosts_none(
@@ -98,4 +99,4 @@ def test_one_who_joins_learns_that_there_is_no_such_stage_and_hosts_none(
                 await service.run()
             assert "stage" not in service.status()
 
-    trio.run(main)
+    virtual_time.run(main)

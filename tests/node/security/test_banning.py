@@ -12,6 +12,7 @@ from murmura.node.assembly.commands import command_table
 from murmura.node.errors import ControlError
 from murmura.node.security.banning import FILE, Banning
 from murmura.swarm.calls import CALL_FAILURES
+from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import World, invite_of, open_world
@@ -27,7 +28,7 @@ def play(folder: Path, script: Callable[[World], Awaitable[None]]) -> None:
             async with open_world(folder) as world:
                 await script(world)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_banned_node_is_hung_up_on_and_heard_again_once_pardoned(tmp_path: Path) -> None:
@@ -93,4 +94,4 @@ def test_bans_and_pardons_outlive_the_node_and_a_damaged_file_does_not_stop_it(
             (tmp_path / FILE).write_bytes(b"\xc1torn")
             assert born().live() == []
 
-    trio.run(main)
+    virtual_time.run(main)

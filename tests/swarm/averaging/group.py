@@ -21,6 +21,7 @@ from murmura.swarm.averaging.notary import Notary
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.hosting.compute import ComputeThread
+from tests import virtual_time
 from tests.fakes.host import MemoryHost, MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
@@ -160,7 +161,7 @@ def play(
             async with open_group(count, **options) as group:
                 await script(group)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def vectors_for(count: int, elements: int = 20_011, *, seed: int = 0) -> list[Tensor]:

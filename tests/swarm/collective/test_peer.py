@@ -35,6 +35,7 @@ from murmura.swarm.learner.task import Evaluation, open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import open_resources
+from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
@@ -195,7 +196,7 @@ def play(folder: Path, script: Callable[[Scene], Awaitable[None]]) -> None:
             async with open_scene(folder) as scene:
                 await script(scene)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_peers_end_with_the_same_outer_parameters_which_have_learned(tmp_path: Path) -> None:

@@ -40,6 +40,7 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import open_resources
 from murmura.swarm.tensors.wire import to_wire
+from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
@@ -139,7 +140,7 @@ def play(tmp_path: Path, script: Callable[[Scene], Awaitable[None]], *, known: b
             async with open_scene(tmp_path, known=known) as scene:
                 await script(scene)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_neighbours_model_is_taken_and_averaged(tmp_path: Path) -> None:

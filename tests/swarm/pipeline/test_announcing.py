@@ -9,6 +9,7 @@ import trio
 from murmura.protocols.pipeline.messages import Announcement, encode_announcement
 from murmura.protocols.records import run_key
 from murmura.swarm.pipeline.announcing import ANNOUNCEMENTS_TOPIC
+from tests import virtual_time
 from tests.fakes.signer import SeededSigner
 from tests.swarm.pipeline.small_swarm import SmallSwarm, open_swarm, small_run
 
@@ -18,7 +19,7 @@ def run(scenario: Callable[[SmallSwarm], Awaitable[None]]) -> None:
         async with open_swarm(small_run(stages=1, replicas=1)) as swarm:
             await scenario(swarm)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_newcomer_that_no_directory_helps_comes_in_when_the_members_change() -> None:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 
 import pytest
 import torch
-import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
@@ -17,6 +16,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.boundary import Boundary
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
 from murmura.swarm.tensors.wire import to_wire
+from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio
@@ -47,7 +47,7 @@ def test_they_arrive_nearly_as_they_left(activations: str, error: float, dtype: 
     values[..., 0] *= 1000  # some channels are like that
     thread = ComputeThread("codec")
     boundary = Boundary(run, thread)
-    sent = trio.run(packed, boundary, thread, values)
+    sent = virtual_time.run(packed, boundary, thread, values)
     assert tuple(tensor.spec for tensor in sent) == as_sent(run, spec)
     arrived = boundary.unpack_untrusted(sent, spec, "input")
     assert (arrived.dtype, arrived.shape) == (values.dtype, values.shape)
@@ -75,7 +75,7 @@ def test_what_is_no_activation_is_refused(
     spec: TensorSpec = output_spec(run, 0, 1)
     thread = ComputeThread("codec")
     boundary = Boundary(run, thread)
-    sent = trio.run(packed, boundary, thread, torch.ones(spec.shape))
+    sent = virtual_time.run(packed, boundary, thread, torch.ones(spec.shape))
     with pytest.raises(RemoteProtocolError, match=reason):
         boundary.unpack_untrusted(break_it(tuple(sent)), spec, "input")
 
@@ -93,4 +93,4 @@ def test_a_swarm_trains_with_fewer_bits(activations: str, direct: bool) -> None:
             await swarm.finished()
             swarm.check_equals_reference(within=1e-2)
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from murmura.protocols.run import RunSpec
+from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import SmallSwarm, call_of, open_swarm, small_run
 
 pytestmark = pytest.mark.trio
@@ -36,7 +37,7 @@ def test_stages_train_together_what_one_process_trains() -> None:
             assert all(event.is_set() for event in fetched)
             swarm.check_equals_reference()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.parametrize("fault", ["forgets", "crashes", "is cut off"])
@@ -66,7 +67,7 @@ def test_what_is_gone_is_made_again(fault: str) -> None:
             await swarm.finished()
             swarm.check_equals_reference()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_without_room_all_goes_through_the_trainer() -> None:
@@ -81,4 +82,4 @@ def test_without_room_all_goes_through_the_trainer() -> None:
             assert not fetched.is_set()
             swarm.check_equals_reference()
 
-    trio.run(main)
+    virtual_time.run(main)

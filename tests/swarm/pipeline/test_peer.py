@@ -32,6 +32,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.calls import CallError
 from murmura.swarm.pipeline.stage_state import StageState
+from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.pipeline.strangers import STRANGER_ID, Stranger, stranger_at
 
@@ -46,7 +47,7 @@ def with_stranger(scenario: Scenario, stage: int = 0) -> None:
         async with stranger_at(stage) as stranger:
             await scenario(stranger)
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def forged(record: Record) -> list[Message]:
@@ -201,7 +202,7 @@ def test_an_expulsion_while_loading_leaves_a_node_that_can_join_again() -> None:
             await swarm.finished()
             swarm.check_equals_reference()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def _vanish(peer: PeerID, leader: Any) -> bool:
@@ -274,7 +275,7 @@ def test_a_peer_that_failed_and_is_made_anew_is_reached_over_the_same_streams() 
             await swarm.finished()
             swarm.check_equals_reference()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_replicas_that_step_together_hold_the_same_bits() -> None:
@@ -289,7 +290,7 @@ def test_replicas_that_step_together_hold_the_same_bits() -> None:
                 by_stage.setdefault(hosted.stage, []).append(hosted.flat)
             assert all(torch.equal(*pair) for pair in by_stage.values())
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_founder_that_is_asked_before_its_stage_is_built_tells_its_records_in_order(
@@ -315,4 +316,4 @@ def test_a_founder_that_is_asked_before_its_stage_is_built_tells_its_records_in_
                 assert told == sorted(told)
             swarm.nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)

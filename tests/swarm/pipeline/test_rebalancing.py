@@ -5,14 +5,15 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-import trio
 
 from murmura.swarm.pipeline.pace import Pace
+from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio
 
 
+@pytest.mark.slow
 def test_a_member_of_the_crowded_stage_moves_to_the_other_and_serves_it() -> None:
     run = small_run(steps=100_000, replicas=1)
     run = dataclasses.replace(run, table=dataclasses.replace(run.table, rebalance_s=0.5))
@@ -32,7 +33,7 @@ def test_a_member_of_the_crowded_stage_moves_to_the_other_and_serves_it() -> Non
                 lambda: all(node.peer.host.microbatches_per_second > 0 for node in nodes[:3])
             )
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_pace_is_that_of_the_last_microbatches_both_ways() -> None:

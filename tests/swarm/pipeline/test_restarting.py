@@ -20,6 +20,7 @@ from murmura.protocols.schema import encode
 from murmura.swarm.pipeline.journal import Journal
 from murmura.swarm.pipeline.restarting import FromDisk, Restarting, read_disk
 from murmura.swarm.pipeline.vote_file import VOTE, Kept, read_vote, write_vote
+from tests import virtual_time
 from tests.patience import PATIENCE_S
 from tests.protocols.pipeline.swarm import peer_ids
 
@@ -54,7 +55,7 @@ def with_node(
                 await body(node)
                 nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 async def until_kept(folder: Path, kept: Kept) -> None:

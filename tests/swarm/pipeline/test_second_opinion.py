@@ -9,7 +9,6 @@ from types import SimpleNamespace
 
 import pytest
 import torch
-import trio
 from torch import Tensor
 
 from murmura.protocols.ids import PeerID
@@ -21,6 +20,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.handing import Parcel
 from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
 from murmura.swarm.tensors.wire import to_wire
+from tests import virtual_time
 from tests.protocols.pipeline.swarm import peer_ids
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.tiny import tiny_run
@@ -59,7 +59,7 @@ def find_false(
                 ask = AskStage(1, asked, "forward", step, 0, 0, True, Attempt(1, 1), grant, 1.0)
                 await opinion.look(Answered(ask, (), (to_wire(answer),)))
 
-    trio.run(main)
+    virtual_time.run(main)
     return found
 
 
@@ -110,4 +110,4 @@ def test_a_member_that_computes_wrongly_is_put_out_of_the_run(direct: bool) -> N
             await swarm.until_step(step + 3)
             assert len(swarm.newest.members) == 5
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -16,6 +16,7 @@ from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.view import pack_ids
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import CallError
+from tests import virtual_time
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
 from tests.swarm.pipeline.small_swarm import small_run
@@ -321,4 +322,4 @@ def test_a_stage_that_is_not_ready_says_so_at_once() -> None:
                 await stranger.call("stage", stranger.work(step=next_step), *stranger.inputs())
             host.loaded = True
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -30,6 +30,7 @@ from murmura.swarm.state.start import (
     whole_here,
     whole_starts,
 )
+from tests import virtual_time
 from tests.patience import PATIENCE_S
 from tests.swarm.tiny import tiny_run
 
@@ -81,7 +82,7 @@ def load(run: RunSpec, runs: Path, stage: int) -> Mapping[str, Tensor]:
         with trio.fail_after(PATIENCE_S):
             return await state._from_disk(specs_of(run, stage))
 
-    return trio.run(get)
+    return virtual_time.run(get)
 
 
 def test_two_stages_are_made_of_three_with_their_moments(tmp_path: Path) -> None:

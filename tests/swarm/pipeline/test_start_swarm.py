@@ -9,6 +9,7 @@ import torch
 import trio
 
 from murmura.protocols.pipeline.settings import pipeline_of
+from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.swarm.pipeline.small_swarm import SmallSwarm, small_run
 from tests.swarm.pipeline.test_start import new_run, old_run, trained, write_old
@@ -49,4 +50,4 @@ def test_a_prolonged_run_counts_on_in_another_split_and_fetches_what_is_not_here
             assert sorted(steps) == list(range(start.step + 1, pipeline_of(run).steps + 1))
             nursery.cancel_scope.cancel()
 
-    trio.run(main)
+    virtual_time.run(main)

@@ -19,6 +19,7 @@ from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.state.export import load_model
 from murmura.swarm.state.snapshot import Snapshot
+from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import (
     Point,
     SmallSwarm,
@@ -36,7 +37,7 @@ _WAITS_FOR_THE_HASH = "waiting for the members to commit to the state's hash"
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
-    trio.run(main)
+    virtual_time.run(main)
 
 
 async def four_nodes(swarm: SmallSwarm) -> list[SwarmNode]:

@@ -27,6 +27,7 @@ from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.manifest import NamedSpec
 from murmura.swarm.state.snapshot import Snapshot
 from murmura.swarm.state.start_calls import START_SERVICE, StartFile, StartReply
+from tests import virtual_time
 from tests.fakes.host import MemoryNetwork
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
@@ -159,7 +160,7 @@ Enough: TypeAlias = Callable[[InitialState], bool]
 def begin(folder: Path, *kinds: type[Donor], until: Enough = lambda state: False) -> Outcome:
     """Get the first state of stage 0 from these donors, nothing of it being here; end before that when it is enough."""
     run = new_run(write_old(folder / "donor", 0, 1, 2))
-    return trio.run(_begin, run, folder, kinds, until)
+    return virtual_time.run(_begin, run, folder, kinds, until)
 
 
 async def _begin(
