@@ -12,6 +12,9 @@ Rules:
     to the round's. So the fastest sets the pace, and slower ones take part with as many steps as they have.
   - After the last step of the run every fragment is averaged once more, so that the outcome has everybody's work in it: the
     peers' parameters themselves, without momentum.
+  - A peer that adopts the final state without having been in a final round discards its remaining work: the others may have
+    exported that state already.
+  - A peer whose training diverges halts (`Divergence`) until it adopts a newer state from the others.
   - Who stops before that goes to the next round at once, with what it has. Who stops soon after a member that was in the newest
     round takes that round's outcome, as the member did: friends who stop together have the same model.
 
@@ -64,7 +67,7 @@ from murmura.protocols.collective.events import (
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.joining import Calls
 from murmura.protocols.collective.messages import Leaving, Overtaken, PeerStatus, RoundBegins
-from murmura.protocols.collective.progress import PeerProgress
+from murmura.protocols.collective.progress import PeerProgress, Taken
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.stopping import Stopping
@@ -79,6 +82,7 @@ from murmura.protocols.core import (
     Tick,
     Trained,
 )
+from murmura.protocols.divergence import Divergence
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID
 
@@ -102,6 +106,7 @@ class Collective:
       founds: we begin the run, so nobody is asked for a state.
       kept: `step` and `fragments` are of an earlier life, and worth keeping.
       verified: what was trained from another outer state than the one that we have is of no use: nobody could recompute it.
+      halts: see `Divergence`.
       is_known: see `PeerProgress`.
       step: local steps behind the state that we begin with.
       fragments: the history of each fragment; None is that of the run's initial parameters.
@@ -117,6 +122,7 @@ class Collective:
         founds: bool = False,
         kept: bool = False,
         verified: bool = False,
+        halts: bool = False,
         is_known: Callable[[PeerID], bool] = lambda peer: True,
         step: int = 0,
         fragments: Sequence[Fragment] | None = None,
@@ -133,6 +139,7 @@ class Collective:
         self.contacts: tuple[PeerID, ...] = ()
         self.progress = PeerProgress(own, rng=rng, is_known=is_known)
         self._job: Job | None = None
+        self.divergence = Divergence(halts=halts)
         self._broken = 0
         self._roll_back = False
         self.ready = False
@@ -176,7 +183,7 @@ class Collective:
     @property
     def finished(self) -> bool:
         """All steps are trained, their rounds are over, and nobody has more than we."""
-        over = self.ready and self.step >= self._schedule.steps
+        over = self.ready and self.step >= self._schedule.steps and not self.divergence.halted
         sure = not self._is_unsure() and not self.progress.is_behind
         return over and sure and self._nothing_on_its_way() and not self._last_due()
 
@@ -381,9 +388,7 @@ class Collective:
             case StateAdopted(_, index, finite):
                 taken = self.progress.adopted(index, finite=finite)
                 if finite and isinstance(job, AdoptState):
-                    self.fragments[index].adopt(taken.version, taken.lines, counted=job.counted)
-                    if self._verified:
-                        self.fragments[index].trained = 0
+                    self._adopted(self.fragments[index], taken, counted=job.counted)
             case OuterTaken(_, index):
                 self.fragments[index].trained = 0
             case RolledBack():
@@ -394,7 +399,22 @@ class Collective:
                     fragment.trained = 0
         return ()
 
+    def _adopted(self, fragment: Fragment, taken: Taken, *, counted: bool) -> None:
+        fragment.adopt(taken.version, taken.lines, counted=counted)
+        self.divergence.retry()
+        if self._verified:
+            fragment.trained = 0
+        if self._ended_without_us(fragment):
+            self.step = self._schedule.steps
+
+    def _ended_without_us(self, fragment: Fragment) -> bool:
+        return fragment.version >= self._schedule.steps > fragment.round_version
+
     def _trained(self, *, finite: bool) -> None:
+        self.divergence.record(finite=finite, last=self.step + 1 >= self._schedule.steps)
+        if self.divergence.halted:
+            self._roll_back = True
+            return
         self.step = min(self.step + 1, self._schedule.steps)
         self._broken = 0 if finite else self._broken + 1
         self._roll_back = self._roll_back or self._broken >= BROKEN_MAX
@@ -454,6 +474,8 @@ class Collective:
         if self._roll_back:
             return RollBack()
         for index, fragment in enumerate(self.fragments):
+            if fragment.trained and fragment.round == "none" and self._ended_without_us(fragment):
+                return TakeOuter(index)
             if fragment.round == "arrived" and self._may_apply(fragment):
                 return ApplyMean(
                     index,
@@ -461,7 +483,7 @@ class Collective:
                     version=fragment.round_version,
                     lines=fragment.next_lines,
                 )
-        if self._is_leaving or self.waits_for_peers:
+        if self._is_leaving or self.waits_for_peers or self.divergence.halted:
             return None
         if self._stopping.wanted and self.step < self._schedule.steps:
             return self._last_job() if now_s < self._stopping.gives_up_at_s else None
@@ -527,6 +549,7 @@ class Collective:
             if fragment.round == "none"
             and (fragment.trained or fragment.called_to > fragment.round_version)
             and fragment.round_version < last
+            and not self.progress.is_after(index)
         ]
 
     def _last_job(self) -> Job | None:

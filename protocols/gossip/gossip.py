@@ -8,6 +8,7 @@ Rules:
     `average_after_batches` have passed since its last average and one model is here.
   - A model is averaged once. A later one of the same sender replaces it; one that is not later is refused.
   - Whatever is not finite is refused at arrival. What became so here is rolled back, and was in no snapshot.
+  - A peer whose training diverges halts (`Divergence`).
 
 | state | work on the model | pushes | arrivals |
 |---|---|---|---|
@@ -40,6 +41,7 @@ from murmura.protocols.core import (
     Tick,
     Trained,
 )
+from murmura.protocols.divergence import Divergence
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.gossip.events import (
     AnswerPush,
@@ -96,6 +98,7 @@ class Gossip:
       trained: batches behind the model that we still have from an earlier life; then nobody is asked either.
       joins: that model is what the run began from, so others may have gone on: they are asked.
       averages: in that model.
+      halts: see `Divergence`.
     """
 
     def __init__(
@@ -112,6 +115,7 @@ class Gossip:
         trained: int = 0,
         joins: bool = False,
         averages: int = 0,
+        halts: bool = False,
     ) -> None:
         self._own = own
         self._spec = spec
@@ -141,6 +145,7 @@ class Gossip:
         """The event that ends the job in progress."""
         self._rollbacks = 0
         """In a row, without a good snapshot between."""
+        self.divergence = Divergence(halts=halts)
         self._train_at_s = -math.inf
         """No batch begins before."""
         self._look_at_s = -math.inf
@@ -163,7 +168,7 @@ class Gossip:
     @property
     def _job_due_s(self) -> float:
         """When the next batch may begin, while nothing but the pace holds it up."""
-        idle = self._awaited is None and self._newcomer is None
+        idle = self._awaited is None and self._newcomer is None and not self.divergence.halted
         return self._train_at_s if idle and not self.finished and self._may_begin() else math.inf
 
     @property
@@ -185,6 +190,11 @@ class Gossip:
     def finished(self) -> bool:
         """Whether all batches are trained."""
         return self._steps is not None and self._trained >= self._steps
+
+    @property
+    def final(self) -> bool:
+        """Whether training has ended without diverging, and no job can change the model any more."""
+        return self.finished and self._awaited is None and not self.divergence.halted
 
     @property
     def starting(self) -> bool:
@@ -304,7 +314,9 @@ class Gossip:
         effects: list[GossipEffect] = []
         match event:
             case Trained(_, finite):
-                self._trained += 1
+                self.divergence.record(finite=finite, last=self._trained + 1 == self._steps)
+                finite = finite and not self.divergence.halted
+                self._trained += not self.divergence.halted  # a halted run never finishes
                 self._since_snapshot += 1
                 self._since_average = [since + 1 for since in self._since_average]
                 self._inbox.batch_done()
@@ -315,6 +327,8 @@ class Gossip:
                     self._rollbacks = 0
                     self._pushes.owe_all()
                     effects = self._push_owed(now_s)
+                else:
+                    self.divergence.retract(last=self.finished)
             case Averaged(_, part, refused, finite):
                 self._averages += 1
                 self._since_average[part] = 0
@@ -365,7 +379,7 @@ class Gossip:
         if self._since_snapshot >= self._spec.batches or (self.finished and self._since_snapshot):
             self._since_snapshot = 0
             return TakeSnapshot(self._sequence + 1)
-        if self.finished:
+        if self.finished or self.divergence.halted:
             return None
         return TrainBatch()
 

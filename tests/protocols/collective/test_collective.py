@@ -378,3 +378,50 @@ def test_who_stops_alone_keeps_what_it_has_trained_since_the_last_average() -> N
     core = world.nodes[peer(1)].core
     assert world.nodes[peer(1)].left
     assert core.fragments[0].trained > 0
+
+
+@pytest.mark.parametrize("spec", SPECS)
+@pytest.mark.parametrize("left_s", [22.5, 55.5])
+@pytest.mark.parametrize("alone_s", [0.0, 16.5])
+def test_a_peer_that_returns_after_the_end_leaves_the_final_model_unchanged(spec, left_s, alone_s):
+    world = started(spec, peers=2, steps=60)
+    world.run(left_s)
+    world.kill(0)
+    world.run(200.0)
+    final, before = lines(world), world.nodes[peer(0)].core
+    kept = [Fragment(f.version, f.lines, trained=f.trained) for f in before.fragments]
+    assert any(fragment.trained for fragment in kept)
+    world.apart = lambda one, other: one != other
+    returned = world.add(0, step=before.step, fragments=kept)
+    world.run(200.0 + alone_s)
+    world.apart = lambda one, other: False
+    world.tell_contacts()
+    world.run(500.0)
+    assert returned.core.finished
+    assert lines(world) == final
+
+
+def test_a_diverged_run_halts_instead_of_using_up_its_steps():
+    world = started(SPECS[0], peers=2, steps=300)
+    world.run(9.5)
+    for node in world.nodes.values():
+        node.not_finite = True
+    world.run(1000.0)
+    for node in world.nodes.values():
+        assert node.core.divergence.halted
+        assert not node.core.finished
+        assert node.core.step < 30
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_a_halted_peer_follows_the_others_to_the_final_model(recovers):
+    world = started(SPECS[0], peers=3, steps=200)
+    faulty = world.nodes[peer(2)]
+    faulty.not_finite = True
+    world.run(60.0)
+    faulty.not_finite = not recovers
+    world.run(1000.0)
+    assert all(node.core.finished for node in present(world))
+    assert len(lines(world)) == 1
+    assert work(world)[peer(0)] == 200
+    assert (work(world)[peer(2)] > 100) == recovers

@@ -121,7 +121,7 @@ class World:
         core = Collective(
             who, self.spec, self.schedule,
             rng=random.Random(self._rng.random()), founds=founds, kept=fragments is not None,
-            step=step, fragments=fragments,
+            step=step, fragments=fragments, halts=True,
         )  # fmt: skip
         node = Node(core, step_s, exchange_s, work or [Counter() for _ in core.fragments])
         self.nodes[who] = node

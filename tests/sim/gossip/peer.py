@@ -97,6 +97,7 @@ class GossipPeer(SimPeer):
             seed=world.seed,
             epoch=1 + int(1000 * world.clock.now_s),
             rng=random.Random(self.rng.getrandbits(32)),
+            halts=True,
             steps=world.steps,
             founds=self._founder,
         )
