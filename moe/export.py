@@ -24,6 +24,7 @@ from murmura.protocols.schema import encode
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.learner.saving import describe
 from murmura.swarm.mode import ExportRefusedError, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.checkpoint import WHOLE
@@ -68,12 +69,8 @@ class Export:
             tensors |= _in_model(uid, state)
             if checkpoint:
                 await whole.add(part_name(uid), state)
-        about = {
-            "model": encode(model),
+        about = describe(run, whole.step) | {
             "moe": encode(spec),
-            "run": run.name,
-            "run_id": str(run.run_id),
-            "step": whole.step,
             "trunks": len(trunks),
             "expert_steps_min": min(versions),
             "expert_steps_max": max(versions),

@@ -114,6 +114,7 @@ INFO: Final = ModeInfo(
     nodes_to_start=lambda run: run.settings(MoeSpec).nodes_to_start,
     check_start="murmura.moe.start:check_start",
     build_exported="murmura.moe.whole:build_exported",
+    stored_model="murmura.moe.stored:stored_model",
     name_in_model="murmura.moe.model:name_in_model",
     options={
         "checkpoint": "also write a whole checkpoint, moments and all, to this node's disk: another run can begin from it"

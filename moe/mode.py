@@ -30,8 +30,10 @@ from murmura.moe.model import build_feed_forward, mixtures
 from murmura.moe.peer import ExpertPeer, PeerSettings
 from murmura.moe.placing import ExpertPlacing
 from murmura.moe.server import ROWS_MAX
+from murmura.moe.stored import HeldPart, Inventory, store_inventory
 from murmura.moe.table import call_figures, expert_rows, host_rows
 from murmura.moe.task import MoeTask
+from murmura.protocols.divergence import HALTED
 from murmura.protocols.frames import Limits, number_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import RELAYED_FACTOR
@@ -111,7 +113,8 @@ class MoeMode:
             context.keeper, TRUNK, steps=context.run.training.steps, unix_s=context.unix_s
         )
         self._resources: Resources | None = None
-        self._trainers: tuple[PeerID, ...] = ()
+        self._final_trainers = 0
+        """How many trainers there were at this node's last step, itself included."""
         self._capacities: dict[PeerID, int] = {}
         self._experts_left = trio.Event()
         self._trunk_left = trio.Event()
@@ -152,6 +155,7 @@ class MoeMode:
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         founds = await self._context.founding()
+        await self._store_inventory(None)
         self._resources = resources
         if self._capacity and not self._spec.experts_per_node:
             measured = await resources.compute.run_own(rows_per_s, self._run, _MEASURED_S)
@@ -330,6 +334,8 @@ class MoeMode:
     async def _stepped(self, trunk: ComputeThread) -> None:
         if self._models is not None:
             await self._own.offer(self._models.learner, self._averages, trunk)
+            if self._models.learner.trained >= self._run.training.steps:
+                self._final_trainers = self._trainers()
 
     @property
     def _averages(self) -> int:
@@ -401,6 +407,7 @@ class MoeMode:
 
     async def drain(self, deadline_s: float) -> None:
         """Train no more, hand the experts over, and withdraw."""
+        trainers = max(self._final_trainers, self._trainers())
         with trio.move_on_after(max(1.0, deadline_s - 2.0)):
             if self._gossip is not None:
                 self._gossip.drain()
@@ -408,8 +415,22 @@ class MoeMode:
             if self._keeper is not None:
                 self._keeper.drain()
                 await self._experts_left.wait()
+        held = (HeldPart(p.name, p.facts(p.version).epoch, p.version) for p in self.parts())
+        await self._store_inventory(Inventory(tuple(held), trainers))
         with trio.move_on_after(2.0):
             await self._presence.withdraw()
+
+    async def _store_inventory(self, inventory: Inventory | None) -> None:
+        if inventory is None or self._context.keeper.enabled:
+            folder = self._context.folder
+            await trio.to_thread.run_sync(store_inventory, folder, self._run.run_id, inventory)
+
+    def _trainers(self) -> int:
+        """Count this node and the neighbours that have a trunk; 0 if this node does not train."""
+        if self._gossip is None:
+            return 0
+        neighbours = self._gossip.core.neighbourhood.current.values()
+        return 1 + sum(bool(n.models or n.sent or n.finished) for n in neighbours)
 
     # --- how it goes ---
 
@@ -418,7 +439,7 @@ class MoeMode:
         self.steps_failed += 1
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
-        self._pace.trained(trio.current_time(), trained.loss)
+        self._pace.trained(trio.current_time(), trained.loss if trained.finite else None)
         if evaluation is not None:
             self._evaluation = evaluation
 
@@ -429,11 +450,17 @@ class MoeMode:
     def progress(self) -> Progress:
         learner = self._models.learner if self._models is not None else None
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
+        problems = (
+            self._data_problem,
+            self._gossip.divergence.problem if self._gossip is not None else "",
+            self._evaluation.problem if self._evaluation else "",
+        )
         return Progress(
             in_run=self._peer is not None,
             role=f"{hosted} experts" + (", trains" if self._gossip is not None else ""),
             step=learner.trained if learner is not None else None,
             steps=self._run.training.steps,
+            finished=self._gossip is not None and self._gossip.finished,
             loss=self._pace.loss,
             held_out_loss=self._evaluation.loss if self._evaluation else None,
             samples_per_second=self._pace.samples_per_second,
@@ -441,12 +468,14 @@ class MoeMode:
             waiting_for=self._waiting_for(),
             resting=self._gossip is None
             and (not self._context.wishes.train or self._returning_s > 0),
-            problems=(self._data_problem,) if self._data_problem else (),
+            problems=tuple(filter(None, problems)),
         )
 
     def _waiting_for(self) -> str | None:
         if self._gossip is not None:
-            if self._gossip.core.finished:
+            if self._gossip.divergence.halted:
+                return HALTED
+            if self._gossip.finished:
                 return _COMPLETE
             return "another trainer's trunk" if self._gossip.core.starting else None
         if not self._context.wishes.train or self._peer is None:

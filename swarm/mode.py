@@ -136,6 +136,8 @@ class Progress:
     step: int | None = None
     """Optimizer steps: of the run where peers share them, else this peer's own."""
     steps: int | None = None
+    finished: bool | None = None
+    """The model and its validation loss are final. None in a mode that is finished at its last step."""
     loss: float | None = None
     """Of training, lately."""
     held_out_loss: float | None = None

@@ -134,6 +134,9 @@ class ModeInfo:
     """The parts of a whole checkpoint, which `[start]` can name; () in a mode that does not know it."""
     is_whole: Callable[[str, bytes], bool] = lambda part, note: False
     """Whether a checkpoint, by its part's name and its note, is the best model that there is, all of it."""
+    stored_model: str = ""
+    """`package.module:function`, which loads torch: (run, checkpoints) -> swarm.state.stored_model.StoredModel. For a mode
+    whose parts count separate steps; by default a model is all `checkpoint_parts` at one step."""
     check_start: str = ""
     """`package.module:function`, which loads torch: (run, checkpoints) -> None. Raises ValueError, with a sentence, when
     the run cannot begin from these files."""

@@ -79,15 +79,11 @@ def unhealthy_reasons(node: Node) -> list[str]:
 
     For status, exit codes and logs. The watchdog asks for less: see node.assembly.liveness.
     """
-    snapshot = node.life.snapshot
-    reasons = []
-    if snapshot.state is LifeState.ISOLATED:
-        reasons.append(f"isolated: {_company(node)}; see services.joining.dialled")
-    elif snapshot.state is LifeState.JOINING and node.life.since_seconds > JOINING_IS_FINE_S:
-        reasons.append(f"joining for {node.life.since_seconds:.0f} s; see services.joining.dialled")
-    reasons += [
+    progress = node.progress()
+    reasons = [
         reason
         for reason in (
+            None if progress.finished else _peers_problem(node),
             alive_problem(node),
             node.memory.reason,
             node.skew.problem,
@@ -98,7 +94,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
         )
         if reason
     ]
-    reasons += node.progress().problems
+    reasons += progress.problems
     reasons += filter(None, [node.health.problem(trio.current_time())])
     reasons += [
         f"service {member.service.name} is down: {member.last_error}"
@@ -106,6 +102,15 @@ def unhealthy_reasons(node: Node) -> list[str]:
         if not member.up and member.last_error
     ]
     return reasons
+
+
+def _peers_problem(node: Node) -> str | None:
+    state = node.life.snapshot.state
+    if state is LifeState.ISOLATED:
+        return f"isolated: {_company(node)}; see services.joining.dialled"
+    if state is LifeState.JOINING and node.life.since_seconds > JOINING_IS_FINE_S:
+        return f"joining for {node.life.since_seconds:.0f} s; see services.joining.dialled"
+    return None
 
 
 def one_line(node: Node) -> str:

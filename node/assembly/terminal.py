@@ -33,12 +33,14 @@ def _facts(progress: Progress, left_s: float | None) -> Iterator[str]:
     if progress.loss is not None:
         yield f"loss {progress.loss:.3f}"
     if progress.held_out_loss is not None:
-        yield f"on unseen text {progress.held_out_loss:.3f}"
+        yield f"validation loss {progress.held_out_loss:.3f}"
     if progress.samples_per_second is not None:
         yield f"{progress.samples_per_second:.3g} samples/s"
     others = max(0, progress.peers - 1)
     yield "alone" if not others else f"with {others} other{'s' if others > 1 else ''}"
-    if progress.waiting_for:
+    if progress.problems:
+        yield shown(progress.problems[0])
+    elif progress.waiting_for:
         yield f"waits for {shown(progress.waiting_for)}"
     elif left_s is not None:
         yield f"{duration(left_s)} left"
@@ -62,7 +64,7 @@ def end_lines(
     return (
         f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n"
         f"the model: murmura export {file}{suffix}, then murmura generate {file}{suffix}\n"
-        "this node goes on serving it to others; Ctrl-C ends that"
+        "this node keeps serving the model to its peers until you press Ctrl-C"
     )
 
 
@@ -72,7 +74,7 @@ def first_lines(
     """Yield what helps at the start; `run` is None while it is not known yet."""
     if run is not None and isinstance(run.data, TextSpec) and not run.data.pattern.startswith("{"):
         yield who_gets(run.data, private=private, shared=shared)
-    yield "Ctrl-C stops in good order, and `murmura run` goes on from there; `murmura status --watch` shows more"
+    yield "Ctrl-C saves a checkpoint and exits, and `murmura run` resumes; `murmura status --watch` shows more"
 
 
 async def show(node: Node) -> None:
@@ -86,7 +88,7 @@ async def show(node: Node) -> None:
         progress = node.progress()
         if not node.trains or not node.life.takes_work:
             continue
-        if progress.steps is not None and progress.step == progress.steps:
+        if progress.finished:
             usage = node.usage.cpu_seconds if node.usage is not None else None
             took_s = trio.current_time() - node.started_s
             suffix = "-tuned" if isinstance(node.run.model, HuggingFaceSpec) else ".safetensors"

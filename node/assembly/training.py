@@ -18,7 +18,6 @@ from murmura.node.assembly.helping import Helper, is_to_begin
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_files import RunFiles
 from murmura.node.errors import NodeError
-from murmura.node.host.clock import unix_s
 from murmura.node.host.identity import verify_signature
 from murmura.node.modes import build_mode, info_of
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
@@ -99,7 +98,7 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         refuses_work=node.refuses_work,
         rng=node.rng,
         keeper=node.checkpoints,
-        unix_s=unix_s,
+        unix_s=node.network.unix_s,
         is_relayed=node.is_relayed,
     )
 
@@ -204,8 +203,12 @@ class TrainingService:
     def progress(self) -> Progress:
         """Say how training goes; O(1)."""
         if problem := self._refused or (self._files.problem if self._files is not None else ""):
-            return Progress(problems=(problem,))
-        return self._mode.progress()
+            return Progress(finished=False, problems=(problem,))
+        progress = self._mode.progress()
+        if progress.finished is None:
+            at_end = progress.steps is not None and progress.step == progress.steps
+            return dataclasses.replace(progress, finished=at_end)
+        return progress
 
     @property
     def task_seconds(self) -> float:

@@ -115,7 +115,9 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
         section.get("steps"),
         report["run"].get("seconds_left"),
     )
-    if section.get("waiting_for"):
+    if section.get("finished"):
+        how = "done, `murmura export PATH` writes the model"
+    elif section.get("waiting_for"):
         how = f"waits for {section['waiting_for']}"
     elif not section.get("up") or step is None:
         return f"no: {report['life']['reason']}"

@@ -1,23 +1,22 @@
-"""A model out of checkpoints, without a swarm. Loads torch."""
+"""Export a model from checkpoints, without a running node. Loads torch."""
 
 from __future__ import annotations
 
-import importlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
-
-from torch import Tensor
 
 from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.module import PARAMETERS
-from murmura.swarm.learner.saving import save_model
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
-from murmura.swarm.state.checkpoint_tensors import load_checkpoint
-from murmura.swarm.state.export import ExportError, export_model
+from murmura.swarm.learner.saving import describe, save_model
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused
+from murmura.swarm.state.export import ExportError
+from murmura.swarm.state.stored_model import PartsMissingError, StoredModel, load_parameters
 
 
 def export_checkpoints(
@@ -27,65 +26,103 @@ def export_checkpoints(
     *,
     step: int | None,
     merge: bool = False,
+    final: bool = False,
+    refused: Sequence[Refused] = (),
 ) -> dict[str, Any]:
-    """Write the newest whole model among the checkpoints, or that of `step`. Raises NodeError.
+    """Write the newest complete model among the checkpoints, or that of `step`. Raises NodeError.
 
     Args:
-      merge: see swarm.learner.saving.
+      merge: merge adapters into the base model.
+      final: if the run has finished, fail instead of falling back to an older model.
+      refused: checkpoints whose manifest is unreadable; the final one may be among them.
     """
-    problem = ""
-    orders = {c.manifest.order for c in checkpoints if step in (None, c.manifest.version)}
-    for order in sorted(orders, reverse=True):
-        try:
-            found = [c for c in checkpoints if c.manifest.order == order]
-            size_bytes = _write(path, run, found, merge=merge)
-        except (CheckpointRefusedError, ExportError, DataError) as error:
-            problem = problem or f"step {order[1]}: {error}"
-        except OSError as error:
-            raise NodeError(f"cannot write {path}: {error.strerror}") from error
-        else:
-            return {"path": str(path), "run": run.name, "step": order[1], "bytes": size_bytes}
-    problem = problem or "there is no checkpoint" + ("" if step is None else f" of step {step}")
-    raise NodeError(problem, "--also DIR names the state folder of a node that holds the rest")
+    steps, info = run.training.steps, info_of(run.mode)
+    candidates = list(_candidates(run, checkpoints, step))
+    if final and any(c.manifest.version >= steps for c in checkpoints):
+        del candidates[1:]
+    model = _first_readable(candidates, step)
+    if final and model.step < steps:
+        for item in refused:
+            if item.version >= steps:
+                raise _explained(CheckpointRefusedError(f"{item.path}: {item.reason}"))
+    about = describe(run, model.step) | dict(model.about)
+    if info.build_exported:
+        about[info.name] = encode(run.table)
+    try:
+        size_bytes = save_model(path, run, model.parameters, about, merge=merge)
+    except (DataError, ExportError) as error:
+        raise NodeError(str(error)) from error
+    except OSError as error:
+        raise NodeError(f"cannot write {path}: {error.strerror}") from error
+    return {"path": str(path), "run": run.name, "step": about["step"], "bytes": size_bytes}
 
 
-def _write(path: Path, run: RunSpec, checkpoints: Sequence[Checkpoint], *, merge: bool) -> int:
+def _candidates(
+    run: RunSpec, checkpoints: Sequence[Checkpoint], step: int | None
+) -> Iterator[Callable[[], StoredModel]]:
+    """Yield a loader for each model that the checkpoints may hold, newest first."""
     info = info_of(run.mode)
-    parts: dict[str, dict[str, Tensor]] = {}
-    whole = [c for c in checkpoints if info.is_whole(c.manifest.part, c.manifest.note_bytes)][:1]
-    for checkpoint in whole or checkpoints:
-        if checkpoint.manifest.part not in parts:
-            parts[checkpoint.manifest.part] = _parameters(load_checkpoint(checkpoint, None))
-    version = checkpoints[0].manifest.version
-    if run.mode == "pipeline" and not isinstance(run.model, HuggingFaceSpec):
-        return export_model(path, run, step=version, stages=parts.values())
-    needed = () if whole else info.checkpoint_parts(run)
-    if lacking := sorted(set(needed) - parts.keys()):
-        raise ExportError(f"{len(lacking)} parts are not here, {lacking[0]} among them")
-    name_of = _naming(run)
-    together = {
-        name_of(part, name): tensor
-        for part, parameters in parts.items()
-        for name, tensor in parameters.items()
+    if info.stored_model and step is None:
+        yield partial(resolve_name(info.stored_model), run, checkpoints)
+    needed = info.checkpoint_parts(run)
+    shared: dict[tuple[int, int], dict[str, Checkpoint]] = {}
+    private: list[Checkpoint] = []
+    for checkpoint in sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True):
+        manifest = checkpoint.manifest
+        if step not in (None, manifest.version):
+            continue
+        if info.is_whole(manifest.part, manifest.note_bytes):
+            private.append(checkpoint)
+        elif not needed or manifest.part in needed:
+            shared.setdefault(manifest.order, {}).setdefault(manifest.part, checkpoint)
+    # A peer's private model counts epochs of its own, so only its step compares with the others.
+    for (_, version), parts in shared.items():
+        while private and private[0].manifest.version > version:
+            yield partial(_load, run, [private.pop(0)], ())
+        yield partial(_load, run, list(parts.values()), needed)
+    for checkpoint in private:
+        yield partial(_load, run, [checkpoint], ())
+
+
+def _load(run: RunSpec, parts: Sequence[Checkpoint], needed: Sequence[str]) -> StoredModel:
+    step = parts[0].manifest.version
+    present = {part.manifest.part for part in parts}
+    if missing := [name for name in needed if name not in present]:
+        raise PartsMissingError(step, missing)
+    naming = info_of(run.mode).name_in_model
+    name_of = resolve_name(naming) if naming else lambda part, name: name
+    parameters = {
+        name_of(part.manifest.part, name): tensor
+        for part in parts
+        for name, tensor in load_parameters(part).items()
     }
-    about = {"run": run.name, "run_id": str(run.run_id), "step": version}
-    return save_model(path, run, together, about, merge=merge)
+    return StoredModel(step, parameters)
 
 
-def _naming(run: RunSpec) -> Callable[[str, str], str]:
-    """Return what a parameter of a part is called in the whole model."""
-    module, _, name = info_of(run.mode).name_in_model.partition(":")
-    if not module:
-        return lambda part, name: name
-    naming: Callable[[str, str], str] = getattr(importlib.import_module(module), name)
-    return naming
+def _first_readable(
+    candidates: Sequence[Callable[[], StoredModel]], step: int | None
+) -> StoredModel:
+    problem: Exception | None = None
+    for load in candidates:
+        try:
+            return load()
+        except (CheckpointRefusedError, ExportError) as error:
+            problem = problem or error
+    if problem is not None:
+        raise _explained(problem) from problem
+    raise NodeError(
+        "there is no checkpoint to export" + ("" if step is None else f" at step {step}"),
+        "`murmura checkpoints list` shows the stored steps",
+    )
 
 
-def _parameters(tensors: dict[str, Tensor]) -> dict[str, Tensor]:
-    """Leave the optimizer's moments out."""
-    prefix = f"{PARAMETERS}/"
-    return {
-        name.removeprefix(prefix): tensor
-        for name, tensor in tensors.items()
-        if name.startswith(prefix)
-    }
+def _explained(error: Exception) -> NodeError:
+    live = "start the nodes with `murmura run` and export while they run"
+    if isinstance(error, PartsMissingError):
+        return NodeError(str(error), f"{live}, or name their state directories with --also DIR")
+    if isinstance(error, CheckpointRefusedError):
+        return NodeError(
+            f"the checkpoint is damaged: {error}",
+            f"{live}; `murmura checkpoints export PATH` writes the newest intact checkpoint",
+        )
+    return NodeError(str(error), live)

@@ -106,7 +106,8 @@ class Checkpoints:
         """The last checkpoint is the training service's to ask for, when its mode has let go."""
 
     def status(self) -> dict[str, Any]:
-        newest = self._here[0].manifest if self._here else None
+        # By time, because the epochs of different parts are not comparable.
+        newest = max((c.manifest for c in self._here), key=lambda m: m.written_unix_s, default=None)
         return {
             "enabled": self.enabled,
             "newest": None if newest is None else f"{newest.part} at {newest.version}",
@@ -263,7 +264,12 @@ class Checkpoints:
             order = part.facts(part.version).epoch, part.version
         except Exception:  # noqa: BLE001 - whoever writes it meets the same, and says so
             return False
-        return any(c.manifest.part == part.name and c.manifest.order == order for c in self._here)
+        return any(
+            c.manifest.part == part.name
+            and c.manifest.order == order
+            and part.matches(c.manifest.note_bytes)
+            for c in self._here
+        )
 
     async def _copy(self, part: Part, compute: ComputeThread) -> tuple[int, Mapping[str, Tensor]]:
         (version, tensors), cpu_s = await compute.run_own(lambda: _costed(part.snapshot))
@@ -310,7 +316,7 @@ class Checkpoints:
         )
         others = [c for c in self._here if c.manifest_file != written.manifest_file]
         self._here = sorted([written, *others], key=lambda c: c.manifest.order, reverse=True)
-        await trio.to_thread.run_sync(self._forget_old, limiter=self._writing)
+        await trio.to_thread.run_sync(self._forget_old, part.needs, limiter=self._writing)
         return True
 
     def _note_failure(self, part: str, error: Exception) -> None:
@@ -326,7 +332,7 @@ class Checkpoints:
             log.error("%s; training goes on", problem)
         self._disk_problem = problem
 
-    def _forget_old(self) -> None:
+    def _forget_old(self, needed: Sequence[str]) -> None:
         """In a thread. One that cannot be deleted is tried again after the next write. Never raises: what is new is written."""
         try:
             gone: Sequence[Checkpoint] = expired(
@@ -334,6 +340,7 @@ class Checkpoints:
                 kept=self._config.checkpoints_kept,
                 age_max_s=self._config.checkpoints_kept_days * _DAY_S,
                 now_unix_s=unix_s(),
+                needed=needed,
             )
             self._delete(gone)
         except Exception:

@@ -19,7 +19,6 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.probation import NAME_BYTES
 from murmura.swarm.collective.outer import Fragments, Outer
-from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.module import PARAMETERS, STEP
 from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
@@ -69,15 +68,18 @@ class Holder:
         """Nobody else's work is in the outer parameters: the own ones are the better model."""
         return all(len(history.members) < 2 for history in self.histories)
 
+    @property
+    def _own_is_best(self) -> bool:
+        """This peer trains alone, and has taken steps since the last average."""
+        averaged_at = min(history.version for history in self.histories)
+        return self.is_alone and max(self.step, self.learner.trained) > averaged_at
+
     # --- on the compute thread ---
 
     def train(self, step: int) -> TrainedBatch:
         """Train local step `step`, counted from 0."""
         self.learner.trained = step
-        try:
-            return self.learner.train_batch()
-        except NonFiniteError:
-            return TrainedBatch(float("nan"), finite=False)
+        return self.learner.train_batch()
 
     def is_used(self, peer: PeerID) -> bool:
         """Tell whether a peer's work counts already."""
@@ -122,13 +124,13 @@ class Holder:
 
     def evaluate(self) -> Evaluation:
         """Look at held-out samples with the best parameters that there are, and let them write."""
-        if self.is_alone:
+        if self._own_is_best:
             return self.learner.evaluate(writes=True)
         return self.learner.evaluate_on(self.outer.parameters, writes=True)
 
     def best(self) -> tuple[int, Tensor]:
         """Return a copy of the best parameters that there are (n,), and the step that they are at."""
-        if self.is_alone:
+        if self._own_is_best:
             return self.step, self.learner.flat.detach().to("cpu", torch.float32, copy=True)
         return self.version, self.outer.parameters.clone()
 

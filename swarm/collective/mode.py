@@ -261,7 +261,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return None
         core = self._peer.core
         if core.finished:
-            return _COMPLETE
+            return _COMPLETE if self._peer.finished else "the final evaluation and checkpoint"
         if core.starting:
             return "a member's outer parameters"
         if core.waits_for_peers:
@@ -279,7 +279,6 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         if isinstance(holder, VerifiedHolder):
             status["work_used"] = holder.is_used(self._context.me)
         return status | {
-            "finished": core.finished,
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),
@@ -311,11 +310,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     def _own_part(self) -> Sequence[Part]:
         holder = self._model
-        if holder is None or self._own is None or self._is_over:
+        if holder is None or self._own is None or (self._is_over and not any(holder.trained)):
             return ()
+        if self._peer is not None and self._peer.divergence.halted:
+            return ()  # it has been rolled back to the outer parameters
         # Whoever has left in good order has nothing in a round.
         note = OwnNote(base=holder.base, alone=holder.is_alone, settled=self._left.is_set())
-        return (self._own.part(holder.learner, note),)
+        return (dataclasses.replace(self._own.part(holder.learner, note), needs=(OUTER,)),)
 
     def _outer_part(self) -> Sequence[Part]:
         holder = self._model
@@ -325,7 +326,12 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         def load(tensors: Mapping[str, Tensor]) -> None:
             holder.load(tensors, holder.histories)
 
-        return (Part(OUTER, holder.version, holder.whole, load, self._facts),)
+        def matches(note: bytes) -> bool:
+            """Both sides of a partition reach the same versions, with different lineages."""
+            stored = histories_of(note, len(holder.histories)) or ()
+            return [h.lines for h in stored] == [h.lines for h in holder.histories]
+
+        return (Part(OUTER, holder.version, holder.whole, load, self._facts, matches),)
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the outer parameters: what all peers have learned together. Of a peer that is alone, its own."""

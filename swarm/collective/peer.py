@@ -135,6 +135,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         run = context.run
         self._evaluated_at = holder.step
         self._finished = False
+        self._final_state: bytes | None = None
+        """The lineage hashes of the state that was evaluated and saved as the run's result."""
         self.core = Collective(
             context.me,
             holder.spec,
@@ -143,10 +145,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             founds=founds,
             kept=kept,
             verified=run.security.verify,
+            halts=run_batch is None,
             is_known=holder.is_used,
             step=holder.step,
             fragments=holder.kept(),
         )
+        self.divergence = self.core.divergence
         self._means: dict[int, Tensor] = {}
         """By fragment: here, and not applied yet."""
         self._groups: dict[int, tuple[bytes, ...]] = {}
@@ -189,6 +193,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     def stop(self) -> None:
         """Have no further step trained, and be in a last average; `hooks.stopped` is called then."""
         self._driver.feed(StopWanted(trio.current_time()))
+
+    @property
+    def finished(self) -> bool:
+        """Whether the final model has been averaged, evaluated and saved."""
+        return self.core.finished and self._final_state == self._holder.base
 
     @property
     def bytes_exchanged(self) -> int:
@@ -243,7 +252,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _train(self, step: int) -> None:
         trained, evaluation = await self._run_batch(functools.partial(self._train_and_look, step))
         self._hooks.trained(trained)
-        await self._hooks.stepped()
+        if trained.finite:
+            await self._hooks.stepped()
         if evaluation is not None:
             self._hooks.evaluated(evaluation)
         self._driver.feed(Trained(trio.current_time(), trained.finite))
@@ -262,9 +272,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return due
 
     async def _finish(self) -> None:
-        """All steps are trained and averaged."""
+        """Evaluate and save the run's result."""
+        state = self._holder.base
         self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate))
         await self._hooks.finished()
+        self._final_state = state
 
     async def _begin_round(self, wanted: BeginRound) -> None:
         fragment, now_s = wanted.fragment, trio.current_time

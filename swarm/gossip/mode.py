@@ -88,7 +88,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     # --- how it goes ---
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
-        self._pace.trained(trio.current_time(), trained.loss)
+        self._pace.trained(trio.current_time(), trained.loss if trained.finite else None)
         if evaluation is not None:
             self._evaluated(evaluation)
         if self._step == self._run.training.steps:

@@ -147,7 +147,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             trained=models.learner.trained,
             joins=joins,
             averages=averages,
+            halts=run_batch is None,
         )
+        self.divergence = self.core.divergence
         self._handles = itertools.count(1)
         self._answers: dict[int, trio.Event] = {}
         self._verdicts: dict[int, PushAnswer] = {}
@@ -169,6 +171,10 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self.snapshots_taken = 0
         self.started_from: PeerID | None = None
         """The neighbour whose model ours began with."""
+
+    @property
+    def finished(self) -> bool:
+        return self.core.final
 
     async def _open(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._do_jobs)
@@ -242,11 +248,14 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         learner = self._models.learner
         trained = learner.train_batch()
         every = self._evaluate_every
-        due = trained.finite and every and learner.trained % every == 0
+        last = learner.trained >= self._context.run.training.steps
+        due = trained.finite and every and (last or learner.trained % every == 0)
         return trained, learner.evaluate(writes=True) if due else None
 
     async def _adopt(self, vector: Tensor, trained: int) -> None:
         self._hooks.evaluated(await self._compute.run_own(self._adopt_and_look, vector, trained))
+        if self.core.finished:
+            await self._hooks.stepped()  # no further step would save it
 
     def _adopt_and_look(self, vector: Tensor, trained: int) -> Evaluation:
         """On the compute thread."""
@@ -271,6 +280,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     async def _roll_back(self) -> None:
         await self._compute.run_own(self._models.roll_back)
         self._hooks.rolled_back()
+        learner = self._models.learner
+        if self.divergence.halted:
+            learner.trained = self.core.status.trained
+        elif self.core.finished:  # the last step failed, so this is the final model
+            self._hooks.evaluated(await self._compute.run_own(learner.evaluate))
+            await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
 
     # --- pushes of ours ---

@@ -12,6 +12,7 @@ from torch import Tensor
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import precision
+from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.sample import Turns
@@ -79,7 +80,11 @@ class Learner:
         clip_norm = self._run.optimizer.clip_norm
         if 0.0 < clip_norm < norm:
             gradient.mul_(clip_norm / norm)
-        hosted.apply(gradient, rate=rate)
+        try:
+            hosted.apply(gradient, rate=rate)
+        except NonFiniteError:
+            hosted.reset_gradient()
+            return TrainedBatch(value, finite=False)
         return TrainedBatch(value, finite=True)
 
     def _differentiate(self, batch: Batch) -> tuple[float, Tensor]:

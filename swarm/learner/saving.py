@@ -9,8 +9,19 @@ from typing import Any
 from torch import Tensor
 
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.export import write_tensors
+
+
+def describe(run: RunSpec, step: int) -> dict[str, Any]:
+    """Return the metadata of every export, from which the model can be built without the run."""
+    return {
+        "model": encode(run.model),
+        "run": run.name,
+        "run_id": str(run.run_id),
+        "step": min(step, run.training.steps),  # retries of the final round count past the end
+    }
 
 
 def save_model(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
+import math
 import random
 import struct
 from collections.abc import Iterator
@@ -88,6 +89,12 @@ class Evaluation:
     """Percent; None where the model does not classify."""
     sample: Sample | None = None
     """What a model of text has written; None where it has not."""
+
+    @property
+    def problem(self) -> str:
+        """The message for the operator if the model is unusable, or an empty string."""
+        finite = math.isfinite(self.loss)
+        return "" if finite else f"the model has diverged: its validation loss is {self.loss}"
 
 
 class Batches(Protocol):

@@ -13,7 +13,7 @@ from torch import Tensor
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.hosting.module import PARAMETERS
-from murmura.swarm.learner.saving import save_model
+from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.parts import part_name, stage_specs
 from murmura.swarm.pipeline.peer import PipelinePeer
@@ -52,8 +52,7 @@ def _write(
     path: Path, run: RunSpec, step: int, parameters: Mapping[str, Tensor], *, merge: bool
 ) -> int:
     if merge or isinstance(run.model, HuggingFaceSpec):
-        about = {"run": run.name, "run_id": str(run.run_id), "step": step}
-        return save_model(path, run, parameters, about, merge=merge)
+        return save_model(path, run, parameters, describe(run, step), merge=merge)
     return export_model(path, run, step=step, stages=[parameters])
 
 

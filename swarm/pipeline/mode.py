@@ -26,6 +26,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.pipeline.data import load_dataset
 from murmura.swarm.pipeline.export import export_run
+from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.info import JOURNAL, MODE
 from murmura.swarm.pipeline.journal import Journal
@@ -88,6 +89,7 @@ class PipelineMode:
         self._complete = False
         """The last step of the run is committed; nothing goes on any more."""
         self._held_out: float | None = None
+        self._final = FinalValidation(wanted=False)
         self._step_s: float | None = None
         self._seconds_per_step: float | None = None
         self._journal_problem = ""
@@ -130,6 +132,7 @@ class PipelineMode:
             initial=self._initial_state(resources),
             given_up=self._given_up,
         )
+        self._final = FinalValidation(wanted=node_options.train and self._spec.evaluate_every > 0)
         rng = random.Random(context.rng.getrandbits(64))
         async with (
             open_peer(
@@ -216,8 +219,9 @@ class PipelineMode:
             role=f"stage {member.stage}" if member is not None else role,
             step=self._last.step if self._last is not None else None,
             steps=self._spec.steps,
+            finished=self._complete and not self._final.pending and not diverged,
             loss=self._last_step.loss if self._last_step is not None else None,
-            held_out_loss=self._held_out,
+            held_out_loss=self._held_out if self._final.loss is None else self._final.loss,
             samples_per_second=self._samples_per_second(),
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
@@ -427,9 +431,11 @@ class PipelineMode:
             dataset = await trio.to_thread.run_sync(load, abandon_on_cancel=True)
         except DataError as error:
             self._data_problem = str(error)
+            self._final.pending = False
             log.error("does not train: %s", error)
             return
         peer.train_on(dataset)
+        await self._final.run(peer, self._context.rng)
 
     def _syncing(self, reason: str) -> None:
         """Called when a stage's state is to be loaded, and when this node has been expelled."""
@@ -448,6 +454,8 @@ class PipelineMode:
         if self._came_with is not None and peer is not None and peer.ledger.member is not None:
             self._is_in(record, self._came_with)
         self._note_membership()
+        if record.step >= self._spec.steps:
+            self._final.due.set()
         if record.step >= self._spec.steps and not self._complete:
             self._complete = True
             log.info("the run is complete: steps=%d, `murmura export PATH` writes it", record.step)

@@ -240,6 +240,29 @@ class TrainerShell:
         answer = await self._call(ask.peer, _work_call(ask, None), tuple(sent), ask.deadline_s)
         return tuple(answer.tensors)
 
+    async def validation_loss(self, step: int, route: Sequence[PeerID]) -> float:
+        """Evaluate the parameters after `step` on one member per stage. Raises Refusal and CALL_FAILURES."""
+        assert self.dataset is not None
+        pipeline, total = pipeline_of(self.run), 0.0
+        for index in range(pipeline.evaluation_microbatches):
+            batch = self.dataset.held_out_batch(index)
+            sent: Parcel = (WireTensor(batch.spec, memoryview(batch.inputs)),)
+            for stage, peer in enumerate(route):
+                last = stage == len(route) - 1
+                if last:
+                    sent += (WireTensor(batch.spec, memoryview(batch.targets)),)
+                call = WorkCall(
+                    kind="evaluate" if last else "forward", step=step + 1, stage=stage,
+                    microbatch=pipeline.microbatches + index, count=False, generation=0, attempt=0,
+                )  # fmt: skip
+                answer = await self._call(peer, call, sent, self.run.deadlines.ceiling_s)
+                with self._caller.guard.blaming(peer):
+                    reply = call_untrusted(WorkReply, answer.message)
+                    self._check_untrusted(call, reply, answer.tensors, left=False)
+                sent = tuple(answer.tensors)
+            total += reply.loss or 0.0
+        return total / pipeline.evaluation_microbatches
+
     def _may_leave(self, ask: AskStage) -> bool:
         """Tell whether a stage should keep what it makes for its neighbour. What is held out is no stage's business twice."""
         held_out = ask.microbatch >= pipeline_of(self.run).microbatches
@@ -273,7 +296,12 @@ class TrainerShell:
         self._targets[ask.microbatch] = WireTensor(batch.spec, memoryview(batch.targets))
 
     def _check_untrusted(
-        self, ask: AskStage, reply: WorkReply, tensors: Sequence[WireTensor], *, left: bool
+        self,
+        ask: AskStage | WorkCall,
+        reply: WorkReply,
+        tensors: Sequence[WireTensor],
+        *,
+        left: bool,
     ) -> None:
         """Check that a stage returned what was asked for, unless it was left there. Raises RemoteProtocolError only."""
         wanted: tuple[TensorSpec, ...] = ()

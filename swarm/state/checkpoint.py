@@ -13,7 +13,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -96,6 +96,12 @@ class Refused:
 
     path: Path
     reason: str
+
+    @property
+    def version(self) -> int:
+        """The version in the file's name, or 0 if it has none."""
+        digits = self.path.stem.rpartition("-")[2]
+        return int(digits) if digits.isdecimal() else 0
 
 
 def folder_name(part: str) -> str:
@@ -199,18 +205,24 @@ def to_json(manifest: CheckpointManifest) -> bytes:
 
 
 def expired(
-    checkpoints: list[Checkpoint], *, kept: int, age_max_s: float, now_unix_s: float
+    checkpoints: list[Checkpoint],
+    *,
+    kept: int,
+    age_max_s: float,
+    now_unix_s: float,
+    needed: Collection[str] = (),
 ) -> list[Checkpoint]:
     """Return what may be deleted: of each part all but the newest `kept`, and what is too old. The newest of all stays.
 
     So do those that others, who write more rarely, are likely to have as well: for a part that is written at multiples of
-    n, the newest multiples of 2n, 4n and 8n (see swarm.state.cadence).
+    n, the newest multiples of 2n, 4n and 8n (see swarm.state.cadence). So does the newest of each `needed` part.
     """
     newest_first = sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True)
     stay = set(newest_first[:1])
     for part in {c.manifest.part for c in checkpoints}:
         of_part = [c for c in newest_first if c.manifest.part == part]
         newest = of_part[:kept]
+        stay.update(newest[:1] if part in needed else ())
         # Version 0, of a part that nothing has reached yet, is a multiple of everything and says nothing of an interval.
         interval = max((v & -v for c in newest if (v := c.manifest.version)), default=1)
         recent = newest + [

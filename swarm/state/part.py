@@ -39,3 +39,7 @@ class Part:
     """Replaces the state by tensors of the same names and shapes; runs on the compute thread."""
     facts: Callable[[int], PartFacts] = field(default=_no_facts)
     """Of one version; on the event loop."""
+    matches: Callable[[bytes], bool] = lambda note: True
+    """Whether a checkpoint of the same version, given its note, holds this state."""
+    needs: tuple[str, ...] = ()
+    """Parts without which this one cannot be resumed. Their newest checkpoints do not expire."""

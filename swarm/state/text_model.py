@@ -92,5 +92,6 @@ def drawn(logits: Tensor, temperature: float, generator: torch.Generator) -> int
     """Return the token that follows, given the logits of each (vocabulary,)."""
     if temperature <= 0:
         return int(logits.argmax())
-    likely = torch.softmax(logits.cpu().double() / temperature, dim=0)
+    # A diverged model must not crash the node that samples from it for `status`.
+    likely = torch.softmax(logits.cpu().nan_to_num().double() / temperature, dim=0)
     return int(torch.multinomial(likely, 1, generator=generator))

@@ -15,6 +15,7 @@ import msgpack
 import trio
 from torch import Tensor
 
+from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
@@ -26,7 +27,7 @@ from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.pace import Pace
-from murmura.swarm.learner.saving import save_model
+from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.learner.share import DataShare, claim_of
 from murmura.swarm.learner.task import Batches, Evaluation, Task, open_task
 from murmura.swarm.mode import Progress, RunContext
@@ -55,6 +56,10 @@ class HasLearner(Protocol):
 class Peer(Protocol):
     """A peer on the wire: `swarm.whole_model.peer`."""
 
+    divergence: Divergence
+
+    @property
+    def finished(self) -> bool: ...
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None: ...
     def wire(self) -> dict[str, Endpoint]: ...
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None: ...
@@ -266,17 +271,24 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     def progress(self) -> Progress:
         start = self._initial.problem if self._initial is not None else ""
-        problems = self._problem, start and f"the checkpoint that the run begins from: {start}"
+        problems = (
+            self._problem,
+            start and f"the checkpoint that the run begins from: {start}",
+            self._peer.divergence.problem if self._peer is not None else "",
+            self._evaluation.problem if self._evaluation and self._run_batch is None else "",
+        )
+        halted = self._peer is not None and self._peer.divergence.halted
         return Progress(
             in_run=self._peer is not None,
             role="trains" if self._peer is not None else "",
             step=self._step,
             steps=self._run.training.steps,
+            finished=self._peer is not None and self._peer.finished,
             loss=self._pace.loss,
             held_out_loss=self._evaluation.loss if self._evaluation else None,
             samples_per_second=self._pace.samples_per_second,
             peers=len(self._claims) + 1,
-            waiting_for=self._waiting_for(),
+            waiting_for=HALTED if halted else self._waiting_for(),
             problems=tuple(filter(None, problems)),
         )
 
@@ -299,13 +311,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         **about: Any,
     ) -> dict[str, Any]:
         """Write a model for `murmura export`; `tensors` is called in a thread."""
-        about = {
-            "model": encode(self._run.model),
-            "run": self._run.name,
-            "run_id": str(self._run.run_id),
-            "step": step,
-            **about,
-        }
+        about = describe(self._run, step) | about
         size_bytes = await trio.to_thread.run_sync(
             lambda: save_model(path, self._run, tensors(), about, merge=merge)
         )

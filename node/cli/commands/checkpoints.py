@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -52,18 +52,21 @@ def command() -> None:
     """List, verify, export and delete the checkpoints on this machine."""
 
 
-_also_option = click.option(
+also_option = click.option(
     "--also",
     "folders",
     multiple=True,
     metavar="DIR",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="The state folder of another node of the run, for the stages that are not here.",
+    help="State directory of another node of the run, for the parts that it holds. Repeatable.",
+)
+merged_option = click.option(
+    "--merged", is_flag=True, help="For LoRA runs: merge the adapters into the base model."
 )
 
 
 @command.command("list")
-@_also_option
+@also_option
 @json_option
 @node_options
 def list_command(
@@ -74,15 +77,19 @@ def list_command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """List the checkpoints of every run, newest first. `verify` reads the files themselves.
+    """List the checkpoints of every run, newest first. Use `verify` to check their contents.
 
-    Those of mode moe that `murmura export --checkpoint` has gathered are marked so. Then, of each run, the `[start]` of the newest step that is whole among them: put into a run file, it lets another run
-    go on from there.
+    For each run, also print a `[start]` table for its newest complete step. Add it to a run file to
+    start a new run from that checkpoint. In moe runs, checkpoints written by
+    `murmura export --checkpoint` are marked as gathered.
     """
-    runs = list(_runs(state_dir, runtime_dir, config_file))
-    runs += [run for folder in folders for run in _runs(str(folder), None, config_file)]
+    runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
     starts = _starts(runs)
-    rows = [_row(run, checkpoint) for run in runs for checkpoint in run.checkpoints]
+    rows = [
+        _row(run, checkpoint)
+        for run in runs
+        for checkpoint in sorted(run.checkpoints, key=lambda c: -c.manifest.written_unix_s)
+    ]
     refused = [_refused_row(item) for run in runs for item in run.refused]
     if as_json:
         listed = [encode(start) for start in starts]
@@ -125,7 +132,7 @@ def _starts(runs: list[_RunHere]) -> list[StartSpec]:
 def verify_command(
     *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
 ) -> int:
-    """Read every checkpoint and compare it with its manifest. Exit 1 when one is refused."""
+    """Read every checkpoint and compare it with its manifest. Exit with 1 if any is damaged."""
     good: list[dict[str, Any]] = []
     bad: list[dict[str, Any]] = []
     for run in _runs(state_dir, runtime_dir, config_file):
@@ -148,13 +155,12 @@ def verify_command(
 
 @command.command("export")
 @click.argument("path", type=click.Path(path_type=Path))
+@click.option("--run-id", metavar="ID", default="", help="The run to export: a prefix of its id.")
 @click.option(
-    "--run-id", metavar="ID", default="", help="Which run, by the first letters of its id."
+    "--step", type=click.IntRange(0), help="The step to export. Default: the newest complete one."
 )
-@click.option(
-    "--step", type=click.IntRange(0), help="Which step; the newest that is whole if not given."
-)
-@_also_option
+@merged_option
+@also_option
 @json_option
 @node_options
 def export_command(
@@ -162,16 +168,18 @@ def export_command(
     path: Path,
     run_id: str,
     step: int | None,
+    merged: bool,
     folders: tuple[Path, ...],
     as_json: bool,
     state_dir: str | None,
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """Write the model of a checkpoint to PATH as one safetensors file, as `murmura export` would have."""
-    runs = list(_runs(state_dir, runtime_dir, config_file))
-    runs += [run for folder in folders for run in _runs(str(folder), None, config_file)]
-    facts = _export(path, [run for run in runs if str(run.run_id).startswith(run_id)], step)
+    """Write the model of a checkpoint to PATH, in the same format as `murmura export`."""
+    runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
+    facts = _export(
+        path, [run for run in runs if str(run.run_id).startswith(run_id)], step, merge=merged
+    )
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:
@@ -185,33 +193,49 @@ def export_last_run(
     state_dir: str | None,
     runtime_dir: str | None,
     config_file: str | None,
+    also: Sequence[Path] = (),
 ) -> dict[str, Any] | None:
-    """Write the model that the node of this folder had when it stopped; None when nothing of it is on the disk. Raises NodeError."""
+    """Export the last run of a stopped node, or return None if it has no checkpoint. Raises NodeError."""
     last = last_run_of(paths_of(state_dir, runtime_dir, config_file))
-    runs = [run for run in _runs(state_dir, runtime_dir, config_file) if run.run_id == last]
-    return _export(path, runs, None, merge=merge) if any(run.checkpoints for run in runs) else None
+    runs = [r for r in _runs(state_dir, runtime_dir, config_file, also=also) if r.run_id == last]
+    if not any(run.checkpoints for run in runs):
+        return None
+    return _export(path, runs, None, merge=merge, final=True)
 
 
 def _export(
-    path: Path, runs: list[_RunHere], step: int | None, *, merge: bool = False
+    path: Path, runs: list[_RunHere], step: int | None, *, merge: bool, final: bool = False
 ) -> dict[str, Any]:
-    specs = {run.run_id: run.spec for run in runs if run.checkpoints and run.spec is not None}
+    stored = {run.run_id for run in runs if run.checkpoints}
+    # This node's copy of a run wins: it says where the base model is on this machine.
+    specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
     if len(specs) != 1:
-        known = ", ".join(str(run_id)[:8] for run_id in specs) or "none"
+        known = ", ".join(sorted(str(run_id)[:8] for run_id in specs)) or "none"
         raise NodeError(
-            f"there are checkpoints of {len(specs)} runs here: {known}", "name one with --run-id"
+            f"there are checkpoints of {len(specs)} runs here: {known}",
+            "choose one with `murmura checkpoints export PATH --run-id ID`",
         )
-    spec = next(iter(specs.values()))
-    assert spec is not None
+    (spec,) = specs.values()
     from murmura.node.run.checkpoint_export import export_checkpoints  # loads torch
 
-    found = [c for run in runs for c in run.checkpoints]
-    return export_checkpoints(path, spec, found, step=step, merge=merge)
+    runs = [run for run in runs if run.run_id in specs]
+    found = [checkpoint for run in runs for checkpoint in run.checkpoints]
+    refused = [item for run in runs for item in run.refused]
+    facts = export_checkpoints(
+        path, spec, found, step=step, merge=merge, final=final, refused=refused
+    )
+    if step is None and facts["step"] < spec.training.steps:
+        click.echo(
+            f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
+            " `murmura run` resumes the run or catches up with its peers",
+            err=True,
+        )
+    return facts
 
 
 @command.command("delete")
 @click.argument("run")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 @node_options
 def delete_command(
@@ -223,9 +247,9 @@ def delete_command(
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """Delete what this machine has of RUN: its name, or the first letters of its id. Nothing of it can be undone.
+    """Permanently delete this machine's checkpoints of RUN, given by name or by a prefix of its id.
 
-    Others of the run keep theirs. The run itself stays known, so that this node can join it again.
+    Other peers keep their checkpoints, and this node can join the run again.
     """
     runs = list(_runs(state_dir, runtime_dir, config_file))
     named = [r for r in runs if str(r.run_id).startswith(run) or (r.spec and r.spec.name == run)]
@@ -263,10 +287,15 @@ def _is_training(
 
 
 def _runs(
-    state_dir: str | None, runtime_dir: str | None, config_file: str | None
+    state_dir: str | None,
+    runtime_dir: str | None,
+    config_file: str | None,
+    *,
+    also: Sequence[Path] = (),
 ) -> Iterator[_RunHere]:
-    paths = paths_of(state_dir, runtime_dir, config_file)
-    for folder in sorted(paths.state_dir.glob("runs/*")):
+    own = paths_of(state_dir, runtime_dir, config_file).state_dir
+    distinct = {path.resolve(): path.absolute() for path in (own, *also)}.values()
+    for folder in (run for path in distinct for run in sorted(path.glob("runs/*"))):
         try:
             run_id = RunID.from_text(folder.name)
         except ValueError:

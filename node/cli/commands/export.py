@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from murmura.node.cli.commands.checkpoints import also_option, export_last_run, merged_option
 from murmura.node.cli.options import connect, json_option, node_options, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NotRunningError
@@ -18,18 +19,15 @@ _EXPORT_S = 600.0
 @click.option(
     "--checkpoint",
     is_flag=True,
-    help="Mode moe: write a whole checkpoint to this node's disk as well, from which another run can begin.",
+    help="For moe runs: also store a complete checkpoint on this node, from which a new run can start.",
 )
 @click.option(
     "--consensus",
     is_flag=True,
-    help="Mode gossip: write the mean of the neighbours' newest models and this peer's.",
+    help="For gossip runs: write the mean of this node's model and its neighbours' newest models.",
 )
-@click.option(
-    "--merged",
-    is_flag=True,
-    help="Of a run that trains adapters: write the whole model, with what they have learned in it.",
-)
+@merged_option
+@also_option
 @json_option
 @node_options
 def command(
@@ -38,15 +36,19 @@ def command(
     checkpoint: bool,
     consensus: bool,
     merged: bool,
+    folders: tuple[Path, ...],
     as_json: bool,
     state_dir: str | None,
     runtime_dir: str | None,
     config_file: str | None,
 ) -> None:
-    """Write the trained model to PATH as one safetensors file, gathering stages or experts from peers; after the node has
-    stopped, what it had left on the disk.
+    """Write the trained model to PATH.
 
-    In a run of a Hugging Face model, PATH becomes a folder that `from_pretrained` reads; adapters become one for `peft`.
+    Murmura's own models become one safetensors file. A Hugging Face model becomes a directory for
+    `from_pretrained`, and LoRA adapters become a directory for `peft`.
+
+    A running node gathers stages or experts from its peers. If no node is running, the model is read
+    from the last run's checkpoints, and the command fails if parts of it are on other machines.
     """
     flags = {"checkpoint": checkpoint, "consensus": consensus, "merged": merged}
     options = {name: True for name, given in flags.items() if given}
@@ -56,14 +58,13 @@ def command(
             where = str(path.absolute())
             answer = client.call("export", timeout_s=_EXPORT_S, path=where, **options)
     except NotRunningError:
-        from murmura.node.cli.commands.checkpoints import export_last_run
-
-        # What the others have is not to be had without a node.
-        found = None if checkpoint or consensus else export_last_run(path, merge=merged, **places)
+        if checkpoint or consensus:  # both need peers
+            raise
+        found = export_last_run(path, merge=merged, also=folders, **places)
         if found is None:
             raise
         answer = {"schema_version": 1, **found}
-        click.echo("no node runs here: the model as it was when the last one stopped", err=True)
+        click.echo("no node is running; exported from the stored checkpoints", err=True)
     start = answer.pop("start", None)
     if as_json:
         print_json(answer if start is None else answer | {"start": start})

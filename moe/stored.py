@@ -1,0 +1,114 @@
+"""Read the model of a moe run from the state directories of stopped nodes.
+
+Every expert counts its own steps, and a node keeps old checkpoints of experts that have since moved
+to other hosts, so the checkpoints alone do not show which of them are current. A node therefore
+writes an inventory when it stops gracefully, and removes it when it starts.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import torch
+
+from murmura.moe.info import TRUNK, checkpoint_parts
+from murmura.moe.model import name_in_model
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec
+from murmura.protocols.schema import Natural, SchemaError, decode, encode
+from murmura.protocols.state_calls import PartName
+from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.state.export import ExportError
+from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.state.stored_model import PartsMissingError, StoredModel, load_parameters
+
+log = logging.getLogger(__name__)
+
+INVENTORY: Final = "inventory.msgpack"
+"""Among the checkpoints, so that it is deleted and put aside with them."""
+
+
+@dataclass(frozen=True, slots=True)
+class HeldPart:
+    name: PartName
+    epoch: Natural
+    version: Natural
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """What a node held when it stopped."""
+
+    parts: tuple[HeldPart, ...]
+    trainers: Natural
+    """How many trunks a live export averages, this node's included."""
+
+
+def store_inventory(folder: Path, run: RunID, inventory: Inventory | None) -> None:
+    """Write the inventory below a run's directory, or remove it. Blocks, and never raises."""
+    path = folder / FOLDER / INVENTORY
+    try:
+        if inventory is None:
+            path.unlink(missing_ok=True)
+        else:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_sealed(path, run, encode(inventory))
+    except OSError as error:
+        log.error("cannot update %s: %s", path, error.strerror)
+
+
+def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel:
+    """Return the mean of the trunks with every expert. Raises ExportError, CheckpointRefusedError."""
+    current: list[Checkpoint] = []
+    trainers = 1
+    for folder in dict.fromkeys(c.folder.parent for c in checkpoints):
+        if folder.name == FOLDER:
+            inventory = _read_inventory(folder, run.run_id)
+            trainers = max(trainers, inventory.trainers)
+            current += _current(inventory, [c for c in checkpoints if c.folder.parent == folder])
+    trunks = [c for c in current if c.manifest.part == TRUNK]
+    experts = {part: c for part, c in _newest(current).items() if part != TRUNK}
+    step = max((c.manifest.version for c in trunks), default=0)
+    missing = [part for part in checkpoint_parts(run) if part != TRUNK and part not in experts]
+    if len(trunks) < trainers:
+        missing.insert(0, f"{trainers - len(trunks)} of {trainers} trunks")
+    if missing:
+        raise PartsMissingError(step, missing)
+
+    loaded = [load_parameters(trunk) for trunk in trunks]
+    parameters = {name: torch.stack([t[name] for t in loaded]).mean(dim=0) for name in loaded[0]}
+    for part, expert in experts.items():
+        parameters |= {name_in_model(part, n): t for n, t in load_parameters(expert).items()}
+    versions = [expert.manifest.version for expert in experts.values()]
+    about = {
+        "trunks": len(trunks),
+        "expert_steps_min": min(versions),
+        "expert_steps_max": max(versions),
+    }
+    return StoredModel(step, parameters, about)
+
+
+def _read_inventory(folder: Path, run: RunID) -> Inventory:
+    try:
+        return decode(Inventory, read_sealed(folder / INVENTORY, run))
+    except (FileRefusedError, SchemaError) as error:
+        raise ExportError(
+            f"the experts in {folder} may be out of date: their node has recorded no graceful stop"
+        ) from error
+
+
+def _current(inventory: Inventory, checkpoints: Sequence[Checkpoint]) -> list[Checkpoint]:
+    """Return the checkpoint of each part that one node held. Raises ExportError."""
+    newest = _newest(checkpoints)
+    for part in inventory.parts:
+        if part.name not in newest or newest[part.name].manifest.order < (part.epoch, part.version):
+            raise ExportError(f"the last checkpoint of {part.name} is missing")
+    return [newest[part.name] for part in inventory.parts]
+
+
+def _newest(checkpoints: Sequence[Checkpoint]) -> dict[str, Checkpoint]:
+    return {c.manifest.part: c for c in sorted(checkpoints, key=lambda c: c.manifest.order)}

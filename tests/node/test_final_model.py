@@ -1,0 +1,206 @@
+"""The model that a user takes home, in every mode: whole nodes on the in-memory network."""
+
+import dataclasses
+import functools
+import json
+import math
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+import murmura
+from murmura.node.assembly.status import unhealthy_reasons
+from murmura.node.cli.entry import run as cli
+from murmura.node.run import checkpoints
+from tests.node.nodes import invite_of
+from tests.node.runs import sha256_of_text
+from tests.node.test_collective import finished, play, train, until
+from tests.validation import byte_model_loss
+
+pytestmark = pytest.mark.trio
+
+STEPS = 13
+"""Not a multiple of `evaluate_every` or `local_steps`."""
+TABLES = {
+    "collective": "local_steps = 5\npeers_to_start = {nodes}",
+    "gossip": "neighbours_to_start = {others}",
+    "pipeline": "stages = {nodes}\nmicrobatches = 2",
+    "moe": "grid = [2, 2]\nhidden = 16\nk = 2\nnodes_to_start = {nodes}",
+}
+RUN = """
+name = "final"
+mode = "{mode}"
+[data]
+pattern = "{folder}/text.txt"
+sha256 = "{sha256}"
+[model]
+layers = 2
+width = 16
+heads = 2
+context = 16
+[optimizer]
+lr = {lr}
+warmup_steps = 0
+[training]
+batch = 4
+steps = {steps}
+[{mode}]
+"""
+
+
+def write_run(folder, mode, *, nodes=1, steps=STEPS, lr=1e-2):
+    (folder / "text.txt").write_text(" ".join(map(str, range(2000))))
+    text = (RUN + TABLES[mode]).format(
+        mode=mode, folder=folder, sha256=sha256_of_text(folder),
+        nodes=nodes, others=nodes - 1, steps=steps, lr=lr,
+    )  # fmt: skip
+    (folder / "run.toml").write_text(text)
+
+
+async def start(world, name, *, joins=None):
+    flags = {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
+    text = str(world.folder / "text.txt")
+    node = await world.node(name, data=text, threads=1, nice=0, checkpoint_every_steps=4, **flags)
+    await node.run_known.wait()
+    await world.nursery.start(node.checkpoints.run)
+    return node, await train(world, node)
+
+
+def finish(folder, mode, *, nodes=1, graceful=True):
+    """Train to the end, export `live` from the first node, stop all, and return its last status."""
+    write_run(folder, mode, nodes=nodes)
+    statuses = []
+
+    async def script(world):
+        first, service = await start(world, "one")
+        services = [service]
+        if nodes == 2:
+            services.append((await start(world, "two", joins=first))[1])
+        statuses.extend([await until(service, finished) for service in services])
+        await services[0].export(folder / "live", {})
+        for service in services if graceful else ():
+            await service.drain(4.0)
+
+    play(folder, script)
+    return statuses[0]
+
+
+def export(folder, *flags, node="one", command=("export",)):
+    return cli([*command, str(folder / "offline"), "--state-dir", str(folder / node), *flags])
+
+
+def assert_equals_live(folder):
+    torch.testing.assert_close(
+        load_file(folder / "offline"), load_file(folder / "live"), rtol=0, atol=0
+    )
+    assert murmura.load_model(folder / "offline").step == STEPS
+
+
+def measured_loss(folder):
+    return byte_model_loss(folder / "offline", folder / "run.toml", folder / "text.txt")
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_the_offline_export_equals_the_live_one_and_has_the_reported_loss(tmp_path, mode):
+    status = finish(tmp_path, mode)
+    assert export(tmp_path) == 0
+    assert_equals_live(tmp_path)
+    assert measured_loss(tmp_path) == pytest.approx(status["held_out_loss"], abs=1e-4)
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip"])
+def test_a_node_that_reports_finished_has_saved_the_final_model(tmp_path, mode):
+    status = finish(tmp_path, mode, nodes=2, graceful=False)
+    assert export(tmp_path) == 0
+    assert_equals_live(tmp_path)
+    assert measured_loss(tmp_path) == pytest.approx(status["held_out_loss"], abs=1e-4)
+
+
+@pytest.mark.parametrize(("mode", "part"), [("pipeline", "stage/1"), ("moe", "expert/ffn")])
+def test_parts_on_other_machines_are_named_and_can_be_supplied(tmp_path, capsys, mode, part):
+    finish(tmp_path, mode, nodes=2)
+    assert export(tmp_path) == 1
+    error = capsys.readouterr().err
+    assert "on other machines" in error
+    assert part in error
+    assert not (tmp_path / "offline").exists()
+    assert export(tmp_path, "--also", str(tmp_path / "two")) == 0
+    assert_equals_live(tmp_path)
+
+
+def test_the_experts_of_a_killed_node_are_not_taken_for_final(tmp_path, capsys):
+    finish(tmp_path, "moe", graceful=False)
+    assert export(tmp_path) == 1
+    assert "may be out of date" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("suffix", ["safetensors", "json"])
+def test_an_older_model_replaces_a_damaged_final_one_only_on_request(tmp_path, capsys, suffix):
+    finish(tmp_path, "collective")
+    for path in tmp_path.glob(f"one/runs/*/checkpoints/*/*-{STEPS:012d}.{suffix}"):
+        path.write_bytes(path.read_bytes()[:-1])
+    assert export(tmp_path) == 1
+    assert "damaged" in capsys.readouterr().err
+    assert export(tmp_path, "--json", command=("checkpoints", "export")) == 0
+    output = capsys.readouterr()
+    assert json.loads(output.out)["step"] < STEPS
+    assert "not the final model" in output.err
+
+
+@pytest.mark.parametrize("steps", [8, 300])
+@pytest.mark.parametrize("lr", [1e4, 1e30])
+@pytest.mark.parametrize("mode", ["collective", "gossip"])
+def test_a_diverged_run_is_unhealthy_and_not_finished(tmp_path, mode, lr, steps):
+    write_run(tmp_path, mode, steps=steps, lr=lr)
+
+    async def script(world):
+        node, service = await start(world, "one")
+        status = await until(service, lambda s: s["finished"] or "halted" in str(s["problems"]))
+        assert not status["finished"], status
+        assert math.isfinite(status["loss"])
+        assert any("diverged" in reason for reason in unhealthy_reasons(node))
+
+    play(tmp_path, script)
+
+
+def test_a_run_that_resumes_after_a_year_keeps_the_state_that_it_depends_on(tmp_path, monkeypatch):
+    write_run(tmp_path, "collective", steps=100_000)
+
+    async def script(world):
+        node, service = await start(world, "one")
+        await until(service, lambda status: status.get("rounds"))
+        await service.drain(4.0)
+        outer, own = service._mode.parts()
+        year_later_s = checkpoints.unix_s() + 365 * 86_400
+        monkeypatch.setattr(checkpoints, "unix_s", lambda: year_later_s)
+        changed = dataclasses.replace(own, matches=lambda note: False)
+        assert await node.checkpoints.save(changed, service._resources.compute)
+        kept = {(c.manifest.part, c.manifest.version) for c in await node.checkpoints.scan()}
+        assert kept == {("own", own.version), ("outer", outer.version)}
+
+    play(tmp_path, script)
+
+
+def test_a_final_model_adopted_after_a_partition_replaces_the_stored_one(tmp_path):
+    write_run(tmp_path, "collective")
+
+    async def alone(name, world):
+        await until((await start(world, name))[1], finished)
+
+    def has_adopted(status):
+        return status.get("adoptions") and status["finished"]
+
+    async def together(world):
+        first, one = await start(world, "one")
+        _, two = await start(world, "two", joins=first)
+        await until(one, lambda status: has_adopted(status) or has_adopted(two.status()))
+        await one.export(tmp_path / "live", {})
+        assert first.checkpoints.status()["newest"] == f"outer at {STEPS}"
+
+    for name in ("one", "two"):
+        play(tmp_path, functools.partial(alone, name))
+    play(tmp_path, together)
+    for name in ("one", "two"):
+        assert export(tmp_path, node=name) == 0
+        assert_equals_live(tmp_path)
