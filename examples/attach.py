@@ -1,7 +1,7 @@
 """Train a small network together with whoever else runs this script: an ordinary loop, and one line more.
 
-    python examples/attach.py                  begins a run and prints an invite
-    python examples/attach.py murmura1...      takes part in it
+    python attach.py                  begins a run and prints an invite
+    python attach.py murmura1...      takes part in it
 
 Each copy keeps its own samples of the digits (scikit-learn's) to itself; all end with the same model.
 """
@@ -22,6 +22,7 @@ parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.R
 parser.add_argument("invite", nargs="?")
 parser.add_argument("--part", type=int, default=0, help="which samples this copy sees: 0, 1 or 2")
 parser.add_argument("--steps", type=int, default=2000, help="of the run, if this copy begins it")
+parser.add_argument("--friends", type=int, default=0, help="wait for this many other peers")
 parser.add_argument("--listen", default="/ip4/0.0.0.0/tcp/0")
 options = parser.parse_args()
 
@@ -34,8 +35,18 @@ test = slice(1400, None)
 model = torch.nn.Sequential(torch.nn.Linear(64, 64), torch.nn.ReLU(), torch.nn.Linear(64, 10))
 adamw = torch.optim.AdamW(model.parameters(), lr=1e-3)
 
+strategy = None
+if options.friends:
+    strategy = murmura.DiLoCo(
+        outer_rate=1.0, outer_momentum=0.0, gather_floor_s=5.0, peers_to_start=1 + options.friends
+    )
 swarm = murmura.attach(
-    adamw, options.invite, model=model, steps=options.steps, listen=(options.listen,)
+    adamw,
+    options.invite,
+    model=model,
+    strategy=strategy,
+    steps=options.steps,
+    listen=(options.listen,),
 )
 while not swarm.finished:
     chosen = mine[torch.randint(len(mine), (16,))]

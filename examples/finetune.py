@@ -1,7 +1,7 @@
 """Adapt a language model to a text of yours, together with friends who have other texts: LoRA, with the Trainer.
 
-    python examples/finetune.py MODEL_FOLDER TEXT                      begins a run and prints an invite
-    python examples/finetune.py MODEL_FOLDER TEXT --join murmura1...   takes part in it
+    python finetune.py MODEL_FOLDER TEXT                      begins a run and prints an invite
+    python finetune.py MODEL_FOLDER TEXT --join murmura1...   takes part in it
 
 MODEL_FOLDER is what `save_pretrained` wrote, or a name on the Hugging Face hub. All end with the same adapter, in OUTPUT.
 """

@@ -1,0 +1,47 @@
+"""Build and install the wheel, and give each journey machines that cannot see the checkout."""
+
+import signal
+import subprocess
+import sys
+import sysconfig
+import venv
+
+import pytest
+
+from tests.journeys.machine import Machine
+from tests.node.processes import REPOSITORY
+
+
+@pytest.fixture(scope="session")
+def wheel(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("dist")
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", folder]
+    subprocess.run(build, cwd=REPOSITORY, check=True)
+    return next(folder.glob("*.whl"))
+
+
+@pytest.fixture(scope="session")
+def installed(wheel, tmp_path_factory):
+    """The `bin` directory of a new environment, which borrows the dependencies of this one."""
+    folder = tmp_path_factory.mktemp("venv")
+    venv.create(folder, symlinks=True)
+    pip = [sys.executable, "-m", "pip", "--python", folder / "bin" / "python"]
+    subprocess.run(
+        [*pip, "install", "--quiet", "--no-deps", "--no-index", wheel], check=True, cwd=folder
+    )
+    # Python does not read the `.pth` files of a directory that is added this way, so the editable
+    # install of the checkout stays invisible.
+    site_packages = next(folder.glob("lib/*/site-packages"))
+    (site_packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+    return folder / "bin"
+
+
+@pytest.fixture
+def machines(installed, tmp_path_factory):
+    """Two machines. What their terminals showed is part of a failure's report."""
+    pair = [Machine(tmp_path_factory.mktemp("m"), installed) for _ in range(2)]
+    yield pair
+    for machine in pair:
+        for terminal in machine.terminals:
+            terminal.interrupt(signal.SIGKILL)
+            sys.stdout.write(f"{machine.home}$ {terminal.command}\n{terminal.text[-4000:]}\n")

@@ -1,0 +1,59 @@
+"""Inputs and steps that several journeys share."""
+
+import random
+import re
+
+MODEL = "HuggingFaceTB/SmolLM2-135M"
+WORDS = ("Dear", "friend,", "the", "apples", "are", "ripe", "and", "geese", "fly", "south", "again")
+
+
+def write_letters(machine):
+    """Write `letters/` and return its files. Word order is partly random, so no two windows are alike."""
+    rng, files = random.Random(0), [machine.home / "letters" / f"{n}.txt" for n in range(3)]
+    files[0].parent.mkdir()
+    for file in files:
+        lines = (" ".join([*WORDS, *rng.sample(WORDS, 3)]) + "\n" for _ in range(80))
+        file.write_text("".join(lines))
+    return files
+
+
+def write_model(machine):
+    """Put a tiny model where the pages' Hub name finds it as a directory."""
+    from tests.swarm.huggingface.folders import make_folder
+
+    return make_folder(machine.home / MODEL, tie_word_embeddings=True)
+
+
+def edit_run_file(machine, *, steps, peers_to_start=None):
+    """Edit `run.toml`: a tiny model would finish the default run before a second node has started."""
+    path = machine.home / "run.toml"
+    text = re.sub(r"(?m)^steps = \d+", f"steps = {steps}", path.read_text())
+    if peers_to_start:
+        text = text.replace("[collective]", f"[collective]\npeers_to_start = {peers_to_start}")
+    path.write_text(text)
+    return path
+
+
+def watch(machine, command):
+    screen = machine.start(command)
+    screen.expect(r"loss.*\d\.\d")
+    assert screen.interrupt() in (0, 130)
+    assert "Traceback" not in screen.text
+
+
+def finish(*nodes):
+    """Wait until all nodes have finished with the same validation loss, and return it."""
+    for node in nodes:
+        node.reaches("finished")
+
+    def agreed():
+        statuses = [node.machine.training() for node in nodes]
+        losses = {status.get("held_out_loss") for status in statuses}
+        return all(s.get("finished") for s in statuses) and len(losses) == 1 and losses.pop()
+
+    return nodes[0].until(agreed, every_s=1.0)
+
+
+def stop(*nodes):
+    for node in nodes:
+        assert node.interrupt() == 0

@@ -1,0 +1,45 @@
+"""docs/tutorial-models.md, from top to bottom. `transformers` and `peft` measure the exports."""
+
+import pytest
+
+from tests.journeys.pages import blocks, commands
+from tests.journeys.steps import edit_run_file, finish, stop, watch, write_letters, write_model
+from tests.validation import transformers_loss
+
+pytestmark = [pytest.mark.process, pytest.mark.journey]
+
+PAGE = "docs/tutorial-models.md"
+
+
+def test_adapters_and_the_merged_model_have_the_reported_loss(machines):
+    new, start, invite, join, status, live_status, halt, resume, *use = commands(PAGE)
+    export, generate, export_merged = use
+    founder, joiner = machines
+    letters, base = write_letters(founder), write_model(founder)
+    founder.run(new)
+    run_file = edit_run_file(founder, steps=200, peers_to_start=2)
+
+    first = founder.start(start)
+    first.expect("murmura invite")
+    second = joiner.start(join, founder.run(invite).strip())
+    first.reaches("held_out_loss")
+    second.reaches("step")
+    assert "validation loss" in founder.attempt(status).stdout
+    watch(founder, live_status)
+    founder.run(halt)
+    assert first.wait() == 0
+
+    # The founder returns after the end, with steps that were never averaged.
+    reported = finish(second)
+    first = founder.start(resume)
+    assert finish(first, second) == reported
+    stop(first, second)
+
+    founder.run(export)
+    joiner.run(export_merged)
+    for model in (founder.home / "tuned", joiner.home / "merged"):
+        assert transformers_loss(model, run_file, *letters) == pytest.approx(reported, abs=1e-3)
+    assert reported < transformers_loss(base, run_file, *letters) - 0.2
+    (program,) = blocks(PAGE, "python")
+    for written in (founder.run(generate), founder.run_python(program)):
+        assert written.startswith("Dear friend,")

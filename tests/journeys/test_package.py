@@ -1,0 +1,72 @@
+"""The installed package as other programs see it."""
+
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+
+import pytest
+
+import murmura
+from tests.node.processes import REPOSITORY
+from tests.test_earlier_names import RELIED_ON
+
+pytestmark = [pytest.mark.process, pytest.mark.journey]
+
+
+def contents(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        return {name: archive.read(name) for name in archive.namelist()}
+
+
+def test_the_wheel_claims_only_murmura_names_and_is_typed(wheel):
+    names = contents(wheel)
+    assert {name.partition("/")[0] for name in names} == {
+        "murmura", "murmura.pth", "_murmura_import_hook.py",
+        f"murmura-{murmura.__version__}.dist-info",
+    }  # fmt: skip
+    assert "murmura/py.typed" in names
+
+
+@pytest.mark.filterwarnings("ignore:Python 3.14 will:DeprecationWarning")
+def test_the_source_distribution_builds_the_same_wheel(wheel, tmp_path):
+    build = [sys.executable, "-m", "hatchling", "build", "--directory", tmp_path, "--target"]
+    subprocess.run([*build, "sdist"], cwd=REPOSITORY, check=True)
+    shutil.unpack_archive(next(tmp_path.glob("*.tar.gz")), tmp_path)
+    subprocess.run([*build, "wheel"], cwd=tmp_path / f"murmura-{murmura.__version__}", check=True)
+    assert contents(tmp_path / wheel.name) == contents(wheel)
+
+
+def test_there_is_one_version_number(machines):
+    for command in ("murmura version", "python -m murmura version", "python -m node.cli version"):
+        assert machines[0].run(command).split()[1] == murmura.__version__
+    deploy = "".join(p.read_text() for p in (REPOSITORY / "deploy").rglob("*") if p.is_file())
+    assert set(re.findall(r"murmura:(\d[\d.]*)", deploy)) == {murmura.__version__}
+    changelog = (REPOSITORY / "CHANGELOG.md").read_text()
+    assert re.search(r"## (\S+)", changelog)[1] == murmura.__version__
+
+
+def test_old_imports_give_the_installed_modules(machines, installed):
+    (machines[0].home / "node").mkdir()  # a state directory, which Python takes for a package
+    imports = (f"from {module} import {', '.join(n.split())}\n" for module, n in RELIED_ON.items())
+    check = "import murmura, swarm.mode\nassert join is murmura.join\nprint(swarm.mode.__file__)"
+    assert machines[0].run_python("".join(imports) + check).startswith(str(installed.parent))
+
+
+def test_the_modules_of_a_user_win_and_the_api_still_loads(machines):
+    for name in ("swarm.py", "protocols.py", "moe/layer.py", "node/__init__.py", "node/config.py"):
+        path = machines[0].home / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text("OWNER = 'user'")
+    printed = machines[0].run_python(
+        "from murmura import *\n"
+        "import moe.layer, node.config, protocols, swarm\n"
+        "print(moe.layer.OWNER, node.config.OWNER, protocols.OWNER, swarm.OWNER)"
+    )
+    assert printed.split() == ["user"] * 4
+
+
+def test_other_programs_load_only_the_hook(machines):
+    code = "import sys; print(*(name for name in sys.modules if 'murmura' in name))"
+    assert machines[0].run_python(code).split() == ["_murmura_import_hook"]
