@@ -5,11 +5,15 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt
 EXTRAS = import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"], sep=",")
+# Tests in one file may share nodes, so each file stays with one worker.
+JOBS ?= $(shell nproc)
+PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
+QUICK := smoke or not (process or slow)
 
-.PHONY: help setup demo test soak format clean
+.PHONY: help setup demo lint test test-journeys test-install test-all soak format clean
 
-help: ## Say what each target does.
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
+help: ## List the targets.
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
 setup: $(STAMP) ## Make .venv and install what is pinned in constraints.txt, with every extra that can be.
 
@@ -31,10 +35,25 @@ $(STAMP): pyproject.toml constraints.txt
 demo: setup ## Train a model on this machine with six nodes, killing some on the way.
 	$(BIN)/murmura demo
 
-test: setup ## Formatting, lint, types, and every tier of tests.
-	$(BIN)/python -m tests.tiers
+lint: setup ## Check formatting, lint and types.
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+	$(BIN)/mypy
 
-soak: setup ## All that happens to real nodes, then MINUTES (30) of nodes that come and go.
+test: lint ## Lint, unit and trio tests, simulator regressions, one process test per mode.
+	$(PYTEST) -m "($(QUICK)) and not soak"
+
+test-journeys: setup ## The manual's commands, and the slower data-loss and security tests.
+	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak"
+
+test-install: setup ## Install the last commit with only its declared dependencies, and train.
+	$(BIN)/python -m benchmarks.first_run --json --any-speed
+
+test-all: lint ## All of the above, every process test, simulator seed and injected bug.
+	$(PYTEST)
+	$(MAKE) test-install
+
+soak: setup ## The longest process tests, then MINUTES (30) of nodes joining and leaving.
 	$(BIN)/python -m pytest -q -m "process or soak" tests/processes tests/swarm tests/moe
 	$(BIN)/python -m tests.soak
 

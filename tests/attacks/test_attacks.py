@@ -21,7 +21,7 @@ from tests.attacks import cheats
 from tests.attacks.cheats import HONEST, hands_in
 from tests.attacks.swarm import Kind, Swarm, play
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.slow, pytest.mark.guard]
 
 
 async def begin(swarm: Swarm, *liars: Kind) -> None:

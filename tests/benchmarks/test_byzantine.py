@@ -67,6 +67,7 @@ def test_clipping_bears_what_ruins_a_mean() -> None:
 
 
 @pytest.mark.parametrize("attack", ["inner_product", SILENT])
+@pytest.mark.slow
 def test_whoever_lies_in_verified_rounds_is_banned_and_nobody_else(attack: str) -> None:
     outcome = run(Job(rule="verified", attack=attack, seed=1, rounds=20, attacked_from=1))
     assert len(outcome.banned) == LIARS

@@ -66,6 +66,7 @@ def test_what_fails_later_than_all_trainers_end_is_raised() -> None:
 
 
 @pytest.mark.parametrize("experts", [0, 16])
+@pytest.mark.slow
 def test_a_seed_gives_one_result(digits: Split, experts: int) -> None:
     first, again = (trained(digits, experts, STORM) for _ in range(2))
     assert first == again
@@ -73,6 +74,7 @@ def test_a_seed_gives_one_result(digits: Split, experts: int) -> None:
 
 
 @pytest.mark.parametrize("experts", [0, 16])
+@pytest.mark.slow
 def test_latency_makes_gradients_stale(digits: Split, experts: int) -> None:
     still = trained(digits, experts, STILL)
     near = trained(digits, experts, Condition(latency_ms=200))
@@ -90,6 +92,7 @@ def test_the_trunk_is_fresh_when_only_experts_are_late(digits: Split, experts: i
 
 
 @pytest.mark.parametrize("experts", [0, 16])
+@pytest.mark.slow
 def test_a_model_learns_without_latency(digits: Split, experts: int) -> None:
     sizes = Sizes(samples=1200, looks=1)
     assert trained(digits, experts, STILL, sizes=sizes).accuracy[-1] > 75

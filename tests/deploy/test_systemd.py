@@ -69,6 +69,7 @@ def _values(unit: Path, key: str) -> list[str]:
 
 @needs_systemd
 @pytest.mark.process
+@pytest.mark.guard
 @pytest.mark.parametrize(
     ("unit", "drop_ins", "manager"),
     [
@@ -90,6 +91,7 @@ def test_systemd_finds_nothing_wrong(
 
 @needs_systemd
 @pytest.mark.process
+@pytest.mark.guard
 def test_a_wrong_line_is_found(tmp_path: Path) -> None:
     placed = _installed(SYSTEM, tmp_path)
     placed.write_text(placed.read_text("utf-8").replace("WatchdogSec=60", "WatchdogSec=soon"))
@@ -99,6 +101,7 @@ def test_a_wrong_line_is_found(tmp_path: Path) -> None:
 
 @needs_systemd
 @pytest.mark.process
+@pytest.mark.guard
 def test_the_system_unit_exposes_little(tmp_path: Path) -> None:
     assert _exposure(_installed(SYSTEM, tmp_path)) <= EXPOSURE_MAX
 

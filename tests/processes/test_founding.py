@@ -47,6 +47,7 @@ def test_four_nodes_started_at_the_same_instant_form_one_swarm(
         assert [swarm.records(node)[0].index for node in swarm.living()].count(0) == 1
 
 
+@pytest.mark.guard
 def test_a_first_node_that_is_killed_comes_back_into_the_run_it_began(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:

@@ -26,10 +26,10 @@ def swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessSwarm]:
         assert started.check_history() > 0
 
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.guard]
 
 FAST = {"forward computed", "gradient counted", "gradient sent", "accept sent", "record received"}
-"""One of each kind, for `make test`; the others are for `make soak`."""
+"""One of each kind, for CI; the others are for `make soak`."""
 LEADS = {"reduce sent", "accept sent", "record sent"}
 """Only the leader gets there."""
 FOLLOWS = {"reduced sent", "accept received", "accepted sent", "record received", "tally sent"}

@@ -11,7 +11,7 @@ from murmura.node import exit_codes
 from murmura.swarm.data.text import read_text
 from tests.node.processes import Daemon, daemons
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.guard]
 
 EXPERTS = 64
 RUN = """\

@@ -82,6 +82,7 @@ def trained(swarm: ProcessSwarm) -> list[int]:
     return [moe(node).get("step") or 0 for node in swarm.living()]
 
 
+@pytest.mark.smoke
 def test_all_nodes_lose_power_and_every_expert_and_trunk_goes_on(
     links: Links, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -136,9 +137,7 @@ def test_a_run_that_is_over_is_prolonged_and_who_has_no_file_fetches_what_it_hos
         check = first.command("config", "check", str(swarm.run_file))
         assert "the whole checkpoint is here and fits" in check.stdout, check.stdout + check.stderr
         start(swarm, links, *NAMES)
-        swarm.wait(
-            lambda: hosted(swarm) == EXPERTS and min(trained(swarm)) == STEPS + 20, patience_s=120
-        )
+        swarm.wait(lambda: hosted(swarm) == EXPERTS and min(trained(swarm)) == STEPS + 20)
         for name, node in swarm.nodes.items():
             assert moe(node)["experts_lost"] == moe(node)["experts_adopted"] == 0, name
         states = [node.ask("status")["life"]["state"] for node in swarm.living()]

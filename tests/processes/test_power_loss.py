@@ -37,6 +37,7 @@ def start(swarm: ProcessSwarm, links: Links, *names: str) -> None:
         links.attach(name, swarm.launch(name, *flags, *links.flags_for(name)))
 
 
+@pytest.mark.guard
 def test_all_nodes_lose_power_and_go_on_from_the_newest_whole_step(
     links: Links, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -118,6 +119,7 @@ steps = 1000000
 @pytest.mark.parametrize(
     ("mode", "settings"), [("gossip", ""), ("collective", "local_steps = 100000")]
 )
+@pytest.mark.smoke
 def test_a_peer_goes_on_with_what_it_has_learned_alone(
     mode: str, settings: str, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -131,7 +131,7 @@ def test_all_nodes_of_a_stage_are_killed_at_once_and_the_run_goes_on_from_a_chec
     assert len(victims) == len(NAMES) // 2
     went = tuple((0.0, name, signal.SIGKILL) for name in victims)
     fleet.preempt(Preemption(went, tuple((1.0, name) for name in reversed(victims))))
-    swarm.wait(lambda: begun_again(swarm), patience_s=90.0)
+    swarm.wait(lambda: begun_again(swarm))
     check_end(fleet, tmp_path)
     assert min(begun_again(swarm), key=lambda record: record.index).step % EVERY == 0
 

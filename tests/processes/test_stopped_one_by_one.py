@@ -11,7 +11,7 @@ from murmura.node.host.identity import Identity
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.guard]
 
 NAMES = ("first", "second", "third")
 

@@ -43,6 +43,7 @@ def holding_work(swarm: ProcessSwarm, *, but: Daemon) -> Daemon:
     return found[0]
 
 
+@pytest.mark.smoke
 def test_a_member_killed_in_the_middle_of_a_step_costs_no_microbatch(swarm: ProcessSwarm) -> None:
     first = swarm.nodes["first"]
     victim = holding_work(swarm, but=first)

@@ -138,6 +138,7 @@ def run_command(
 SOME = "pulse.Pulse.down: if peer in self._heard_s: no"
 
 
+@pytest.mark.slow
 def test_a_missed_branch_fails_the_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -173,6 +174,7 @@ def marked_digest(seed: int) -> str:
     return digest_of_trace(seed)
 
 
+@pytest.mark.slow
 def test_marks_change_nothing() -> None:
     seed = 11
     with multiprocessing.get_context("spawn").Pool(1, begin_recording, ("pipeline",)) as pool:

@@ -11,7 +11,7 @@ import pytest
 
 from tests.sim.engine.subject import MODES
 
-pytestmark = pytest.mark.sim
+pytestmark = [pytest.mark.sim, pytest.mark.slow]
 
 SCRIPT = """
 import hashlib, sys
@@ -29,7 +29,12 @@ def digests(mode: str, hash_seed: str) -> str:
     command = [sys.executable, "-c", SCRIPT, mode]
     root = Path(__file__).parents[2]
     done = subprocess.run(
-        command, cwd=root, env=environment, capture_output=True, text=True, check=True, timeout=120
+        command,
+        cwd=root,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=True,
     )
     return done.stdout
 

@@ -25,6 +25,7 @@ LIGHT = (
 
 
 @pytest.mark.process
+@pytest.mark.smoke
 def test_importing_the_light_modules_of_the_swarm_does_not_import_torch() -> None:
     program = f"import sys, {', '.join(LIGHT)}; sys.exit('torch' in sys.modules or 'numpy' in sys.modules)"
     assert (

@@ -19,7 +19,7 @@ from murmura.node import exit_codes
 from tests.node.processes import Daemon, daemons, murmura, write_run_file
 from tests.patience import PATIENCE_S
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.guard]
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from tests.patience import PATIENCE_S
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.smoke]
 
 HEAVY = {"torch", "hivemind", "libp2p", "trio", "pydantic", "cryptography", "asyncio", "rich"}
 """Import costs in seconds: torch 2.6, hivemind 3.5, libp2p 1.3, pydantic 0.2, trio 0.18; a command may take 0.15."""

@@ -175,6 +175,7 @@ def test_it_is_replaced_after_p2pd_and_finds_its_place_again(tmp_path: Path) -> 
     trio.run(main)
 
 
+@pytest.mark.guard
 def test_bad_records_are_refused_by_the_storing_node_and_by_the_reader(tmp_path: Path) -> None:
     async def main() -> None:
         with trio.fail_after(PATIENCE_S):

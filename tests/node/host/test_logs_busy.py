@@ -105,6 +105,7 @@ async def flap(node: Node) -> None:
         await trio.sleep(7)
 
 
+@pytest.mark.slow
 def test_over_an_hour_no_phrase_is_written_more_than_once_a_minute(tmp_path: Path) -> None:
     async def main() -> Written:
         with written() as found:

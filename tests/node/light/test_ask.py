@@ -75,6 +75,7 @@ def test_it_returns_the_public_status_and_leaves_nothing_behind(
     trio.run(main)
 
 
+@pytest.mark.guard
 def test_with_an_invite_it_proves_the_key_of_a_private_run(tmp_path: Path) -> None:
     async def main() -> None:
         with trio.fail_after(PATIENCE_S):

@@ -55,17 +55,17 @@ class WorldSwarm(Swarm):
 def play(folder: Path, run: RunSpec, *scripts: Callable[[Swarm], Result]) -> list[Result]:
     """Run each script with a swarm of its own; the first begins the run. Return what they return."""
     results: dict[int, Result] = {}
-    swarms: list[WorldSwarm] = []
 
     async def one(world: World, place: int, node: Node) -> None:
         swarm = WorldSwarm(node)
-        swarms.append(swarm)
         world.nursery.start_soon(swarm.serve)
         try:
-            results[place] = await trio.to_thread.run_sync(scripts[place], swarm)
+            results[place] = await trio.to_thread.run_sync(
+                scripts[place], swarm, abandon_on_cancel=True
+            )
         except BaseException:
-            for told in [told for other in swarms for told in other._on_end]:
-                told("another script has failed")  # no thread can be cancelled
+            for told in swarm._on_end:
+                told("the test has failed")  # a thread cannot be cancelled
             raise
         finally:
             swarm._wanted.put(None)

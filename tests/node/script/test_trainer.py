@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -62,11 +63,15 @@ def trainer(
 
 def test_two_trainers_save_the_same_model(tmp_path: Path) -> None:
     models = llama(1), llama(2)
+    # Building a Trainer resets the global state of accelerate, which the two threads share.
+    building, built = threading.Lock(), threading.Barrier(2)
 
     def body(place: int) -> Callable[[Swarm], Path]:
         def run(swarm: Swarm) -> Path:
             callback = murmura.TrainerCallback(swarm)
-            ours = trainer(models[place], callback, tmp_path / f"t{place}", offset=place)
+            with building:
+                ours = trainer(models[place], callback, tmp_path / f"t{place}", offset=place)
+            built.wait()
             ours.train()
             assert callback.attached.finished
             assert not callback.attached.is_here

@@ -66,7 +66,7 @@ class Planted:
     patches: tuple[tuple[Any, str, Any], ...]
     """(owner, attribute, replacement)."""
     first_seed: int = 0
-    """Where `make test` begins to look: few seeds show some faults, and a budget of seconds is not for those that do not."""
+    """Where `make test-all` begins to look: few seeds show some faults, and a budget of seconds is not for those that do not."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import pytest
 from tests.sim.pipeline.subject import SUBJECT
 from tests.sim.pipeline.world import draw_world
 
-pytestmark = pytest.mark.sim
+pytestmark = [pytest.mark.sim, pytest.mark.slow]
 
 FIRST_STEP = 7
 

@@ -114,6 +114,7 @@ def test_text_past_the_bound_is_neither_used_nor_hashed(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
+@pytest.mark.guard
 def test_word_documents_are_read_with_their_changes_accepted(tmp_path: Path) -> None:
     body = (
         "<w:p><w:r><w:t>Ein</w:t><w:tab/><w:t>Brief &amp; mehr</w:t></w:r></w:p>"
@@ -125,6 +126,7 @@ def test_word_documents_are_read_with_their_changes_accepted(tmp_path: Path) -> 
 
 
 @pytest.mark.process
+@pytest.mark.guard
 def test_a_web_page_is_read_as_a_browser_shows_it(tmp_path: Path) -> None:
     pytest.importorskip("selectolax")
     page = (
@@ -136,6 +138,7 @@ def test_a_web_page_is_read_as_a_browser_shows_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
+@pytest.mark.guard
 def test_the_text_of_a_pdf_is_read_and_one_without_any_says_so(tmp_path: Path) -> None:
     pytest.importorskip("pypdf")
     (tmp_path / "a.pdf").write_bytes(pdf("A page"))
@@ -160,6 +163,7 @@ def test_each_row_of_a_table_is_a_text(tmp_path: Path) -> None:
 
 
 @pytest.mark.process
+@pytest.mark.guard
 def test_rows_of_parquet_are_texts_too(tmp_path: Path) -> None:
     pa = pytest.importorskip("pyarrow")
     parquet = pytest.importorskip("pyarrow.parquet")
@@ -203,6 +207,7 @@ def test_a_file_that_gives_no_text_is_named_with_the_cause(
 
 
 @pytest.mark.process
+@pytest.mark.guard
 @pytest.mark.parametrize(
     ("name", "raw", "says"),
     [

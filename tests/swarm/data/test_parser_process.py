@@ -15,7 +15,7 @@ from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.parser_process import Parser, _refuse
 from tests.swarm.data.samples import docx
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.guard]
 
 
 def words(count: int) -> bytes:

@@ -36,6 +36,7 @@ def test_a_package_that_is_missing_is_named_with_what_installs_it() -> None:
         import nowhere  # type: ignore[import-not-found]  # noqa: F401
 
 
+@pytest.mark.slow
 def test_two_threads_may_be_the_first_to_want_them(tmp_path: Path) -> None:
     """As in a node, which reads its text while it builds its stage."""
     folder = make_folder(tmp_path / "model")
