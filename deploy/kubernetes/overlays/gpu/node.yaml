@@ -1,4 +1,3 @@
-# A node computes on the processor so far; this opens the GPU to one that can use it, and is of no use before.
 # One NVIDIA GPU per node; the cluster's device plugin and container runtime bring the driver.
 apiVersion: apps/v1
 kind: StatefulSet
