@@ -1,9 +1,10 @@
-"""Train a small network together with whoever else runs this script: an ordinary loop, and one line more.
+"""Train a small network with other peers by adding one call to a PyTorch loop.
 
-    python attach.py                  begins a run and prints an invite
-    python attach.py murmura1...      takes part in it
+    python attach.py               starts a run and prints an invite
+    python attach.py murmura1...   joins it
 
-Each copy keeps its own samples of the digits (scikit-learn's) to itself; all end with the same model.
+Each peer trains on its own partition of scikit-learn's digits, which stays local. All peers finish
+with the same model.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ import murmura
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
 parser.add_argument("invite", nargs="?")
-parser.add_argument("--part", type=int, default=0, help="which samples this copy sees: 0, 1 or 2")
-parser.add_argument("--steps", type=int, default=2000, help="of the run, if this copy begins it")
+parser.add_argument("--part", type=int, default=0, help="data partition to train on: 0, 1 or 2")
+parser.add_argument("--steps", type=int, default=2000, help="number of steps in a new run")
 parser.add_argument("--friends", type=int, default=0, help="wait for this many other peers")
 parser.add_argument("--listen", default="/ip4/0.0.0.0/tcp/0")
 options = parser.parse_args()
@@ -53,7 +54,7 @@ while not swarm.finished:
     adamw.zero_grad()
     F.cross_entropy(model(x[chosen]), y[chosen]).backward()
     adamw.step()
-    time.sleep(0.01)  # as if a step took longer
+    time.sleep(0.01)  # simulate a slower step
 swarm.leave()
 
 right = (model(x[test]).argmax(1) == y[test]).float().mean().item()

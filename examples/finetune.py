@@ -1,9 +1,10 @@
-"""Adapt a language model to a text of yours, together with friends who have other texts: LoRA, with the Trainer.
+"""Fine-tune a language model with LoRA and the Trainer, each peer on its own text.
 
-    python finetune.py MODEL_FOLDER TEXT                      begins a run and prints an invite
-    python finetune.py MODEL_FOLDER TEXT --join murmura1...   takes part in it
+    python finetune.py MODEL_FOLDER TEXT                      starts a run and prints an invite
+    python finetune.py MODEL_FOLDER TEXT --join murmura1...   joins it
 
-MODEL_FOLDER is what `save_pretrained` wrote, or a name on the Hugging Face hub. All end with the same adapter, in OUTPUT.
+MODEL_FOLDER is a directory written by `save_pretrained`, or a model name on the Hugging Face Hub.
+All peers finish with the same adapter and save it to OUTPUT.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ import murmura
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
 parser.add_argument("model", metavar="MODEL_FOLDER")
-parser.add_argument("text", metavar="TEXT", type=Path, help="a file of plain text; it stays here")
+parser.add_argument("text", metavar="TEXT", type=Path, help="plain text file (never uploaded)")
 parser.add_argument("--join", metavar="INVITE")
-parser.add_argument("--output", default="adapter", help="the folder for the adapter")
-parser.add_argument("--steps", type=int, default=300, help="of the run, if this copy begins it")
+parser.add_argument("--output", default="adapter", help="output directory for the adapter")
+parser.add_argument("--steps", type=int, default=300, help="number of steps in a new run")
 parser.add_argument("--batch", type=int, default=4)
-parser.add_argument("--context", type=int, default=256, help="tokens that are read at once")
-parser.add_argument("--friends", type=int, default=0, help="begin when so many others are there")
+parser.add_argument("--context", type=int, default=256, help="sequence length in tokens")
+parser.add_argument("--friends", type=int, default=0, help="wait for this many other peers")
 parser.add_argument("--listen", default="/ip4/0.0.0.0/tcp/0")
 options = parser.parse_args()
 
@@ -59,6 +60,6 @@ Trainer(
     train_dataset=[{"input_ids": row, "labels": row} for row in rows],
     callbacks=[together],
 ).train()
-model.save_pretrained(options.output)  # an ordinary adapter: PeftModel.from_pretrained reads it
+model.save_pretrained(options.output)  # load it with PeftModel.from_pretrained
 tokenizer.save_pretrained(options.output)
 print(f"the adapter is in {options.output}")

@@ -1,1 +1,1 @@
-"""A node inside somebody's own script: join, Optimizer, experts."""
+"""The Python API, which runs a node inside a training script."""

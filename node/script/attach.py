@@ -1,11 +1,12 @@
-"""`murmura.attach`: the steps of any torch optimizer take part in a run, and all else stays as it is.
+"""Connect an existing PyTorch training loop to a run with `murmura.attach`.
 
-swarm = murmura.attach(optimizer, invite, model=model)
-for x, y in batches:
-    optimizer.zero_grad()
-    loss_of(model(x), y).backward()
-    optimizer.step()
-swarm.leave()
+Example:
+    swarm = murmura.attach(optimizer, invite, model=model)
+    for x, y in batches:
+        optimizer.zero_grad()
+        loss_fn(model(x), y).backward()
+        optimizer.step()
+    swarm.leave()
 """
 
 from __future__ import annotations
@@ -61,25 +62,36 @@ def attach(
     state_dir: str | Path | None = None,
     listen: Sequence[str] = ("/ip4/0.0.0.0/tcp/0",),
 ) -> Attachment:
-    """Have the steps of an optimizer take part in a run, from now until `leave()`, or the end of the program.
+    """Attach an optimizer to a run until `leave()` is called or the program exits.
 
-    After each step the model may be averaged with those of others. Its parameters stay the tensors that they are. Attaching
-    waits until there is a model to go on from: the script's, or a friend's where the run is under way. The same call again, as
-    when a cell of a notebook is run twice, changes nothing.
+    After each optimizer step, the model may be averaged with those of other peers. Parameters are
+    updated in place. This call blocks until the initial parameters are available: the script's own,
+    or a peer's if the run is in progress. Repeating the call, for example by rerunning a notebook
+    cell, returns the existing attachment.
 
     Args:
-      optimizer: any of torch.optim but LBFGS, or one that wraps it, as accelerate's do.
-      swarm_or_invite: of a run that friends are in; None begins one and prints its invite.
-      model: what the optimizer trains, compiled or wrapped or not. Friends need the same names and shapes, in any dtype.
-      strategy: how to average. None takes the run's, or DiLoCo for a new one.
-      steps: of a new run: after so many all have the same model, `finished` is true, and further steps are one's own.
-      steps_done: those that are behind a model which goes on from a checkpoint. Where friends are in the run, theirs count.
-      average_statistics: also those of norms, `running_mean` and `running_var`, which are each peer's own otherwise. All friends
-        choose alike.
-      name: of a new run.
-      state_dir, listen: as for `murmura.join`.
+      optimizer: Any `torch.optim` optimizer except LBFGS, or a wrapper such as Accelerate's.
+      swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and
+        prints its invite.
+      model: The model being optimized, which may be compiled or wrapped. Parameter names and shapes
+        must match on all peers; dtypes may differ.
+      strategy: The averaging strategy. Defaults to the run's strategy, or DiLoCo for a new run.
+      steps: Length of a new run, or `None` for no limit. After the last step, all peers have the
+        same model, `finished` is true, and further steps are local.
+      steps_done: Steps already completed, when resuming from a checkpoint. If the run has other
+        peers, their step count takes precedence.
+      average_statistics: Whether to also average the `running_mean` and `running_var` buffers of
+        normalization layers, which otherwise stay local. Must be the same on all peers.
+      name: Name of a new run.
+      state_dir: Directory that stores the peer's identity. See `murmura.join`.
+      listen: Multiaddresses to listen on. See `murmura.join`.
+
+    Returns:
+      An `Attachment` for monitoring and leaving the run.
+
     Raises:
-      NodeError: the run is of another model, which is named, or cannot be entered.
+      NodeError: If the run cannot be joined or uses a different model. The message describes the
+        mismatch.
     """
     optimizer = innermost(optimizer)
     before = _of_optimizer.get(optimizer)
@@ -117,7 +129,11 @@ def attach(
 
 
 class Attachment:
-    """An optimizer that takes part in a run; made by `attach`. As a context manager it leaves at the end of the block."""
+    """A handle to an optimizer's participation in a run, returned by `attach`.
+
+    When used as a context manager, it leaves the run on exit. If the block raises an exception, the
+    final averaging round is skipped.
+    """
 
     def __init__(
         self,
@@ -128,7 +144,7 @@ class Attachment:
         asked: Swarm | str | None,
     ) -> None:
         self.asked = asked
-        """What `attach` was given."""
+        """The `swarm_or_invite` argument passed to `attach`."""
         self.swarm = swarm
         self._learner = learner
         self._thread = ScriptThread(open_model=learner.copy_in, close_model=learner.write_back)
@@ -143,7 +159,7 @@ class Attachment:
         self._stops = False
         """We have left, or do, whether the run is over or not."""
         self.is_here = True
-        """False once it has left, or the network has ended."""
+        """False after leaving the run or after the node has stopped."""
         swarm.take_part(
             self._make_mode, on_end=self._thread.end, while_leaving=self._thread.serve_leaving
         )
@@ -168,35 +184,43 @@ class Attachment:
 
     @property
     def invite(self) -> str:
-        """The line with which friends take part."""
+        """The invite that other peers use to join the run."""
         return self.swarm.invite
 
     @property
     def finished(self) -> bool:
-        """The run had a last step, and it is done: all have the same model."""
+        """Whether the run has completed its last step, after which all peers have the same model.
+
+        If the node has stopped unexpectedly, this reports whether local training has reached that
+        step.
+        """
         if self._stops:
             return False
         alone = not self.is_here and self._learner.trained >= self._steps
         return self._thread.free.is_set() or alone
 
     def status(self) -> dict[str, Any]:
-        """Return what `murmura status --json` would say; once it has left, what was true then."""
+        """Return the node's status in the format of `murmura status --json`.
+
+        After leaving the run, returns the last known status.
+        """
         if self.is_here:
             with suppress(trio.RunFinishedError):  # the network has just ended
                 self._last_status = self.swarm.status()
         return self._last_status
 
     def told_loss(self, loss: float) -> None:
-        """Note the loss of the last batch, for the status."""
+        """Record the loss of the latest batch for status reports."""
         self._learner.loss = loss
 
     def leave(self, *, average: bool = True) -> None:
-        """Average a last time with those who are there, tell them, and go on alone. The second time nothing happens.
+        """Average one last time, notify the other peers and leave the run.
 
-        Friends who leave within half a minute of each other have the same model then.
+        Peers that leave within 30 seconds of each other end with the same model. Later optimizer
+        steps are local. Calling this method again has no effect.
 
         Args:
-          average: False leaves at once, with the model as it is.
+          average: If `False`, leaves immediately without changing the model.
         """
         try:
             if average and self.is_here and threading.get_ident() == self._script:
@@ -235,6 +259,7 @@ class Attachment:
 
     @property
     def has_company(self) -> bool:
+        """Whether this peer is in the run with at least one other peer."""
         return self.is_here and self._mode is not None and self._mode.company.friends > 0
 
     # --- after each step, in the script's thread ---

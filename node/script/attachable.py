@@ -1,4 +1,4 @@
-"""Which optimizers and models can take part in a run, and in which: what `murmura.attach` asks before and after it is open."""
+"""Checks that an optimizer and a model are compatible with `murmura.attach` and with a run."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""`murmura.Server` and `murmura.RemoteMixtureOfExperts`: experts of a script's own, hosted and asked.
+"""Host and call custom experts with `murmura.Server` and `murmura.RemoteMixtureOfExperts`.
 
-with murmura.join(invite) as swarm:
-    server = murmura.Server(swarm, {"ffn.0.1": module}, optimizer=functools.partial(torch.optim.Adam, lr=1e-3))
-    layer = murmura.RemoteMixtureOfExperts(swarm, "ffn", k=4)
+Example:
+    with murmura.join(invite) as swarm:
+        adam = functools.partial(torch.optim.Adam, lr=1e-3)
+        server = murmura.Server(swarm, {"ffn.0.1": module}, optimizer=adam)
+        layer = murmura.RemoteMixtureOfExperts(swarm, "ffn", k=4)
 """
 
 from __future__ import annotations
@@ -34,21 +36,28 @@ _LOOK_S: Final = 0.1
 
 
 class Server:
-    """Hosts modules as experts until the swarm is left. They compute, and learn, on a thread of the node's.
+    """Hosts and trains modules as experts on a background thread until the swarm is closed.
 
-    Each is taken over: its parameters are moved into one block of memory, which torch does not notice. It steps after each
-    batch of gradients; the gradient is clipped to a norm of 1. Read a module's parameters whenever you like; change them only
-    after the swarm was left.
+    The server takes ownership of each module and transparently moves its parameters into a
+    contiguous buffer. An expert takes one optimizer step per batch of gradients, with the gradient
+    norm clipped to 1. You can read the parameters at any time, but must not modify them before
+    leaving the swarm.
 
     Args:
-      swarm: entered already.
-      experts: name, such as `ffn.3.17`, to a module that maps (rows, width) to (rows, width). One host for each name: of two,
-        callers use whoever began later.
-      optimizer: makes one of torch.optim from parameters, e.g. `functools.partial(torch.optim.Adam, lr=1e-3)`. One that
-        looks at whole matrices (Muon, Adafactor), computes the loss itself (LBFGS) or wants sparse gradients is refused.
-      schedule: times the optimizer's rate, by the number of the expert's step; 1 always by default.
+      swarm: An open `Swarm`.
+      experts: Mapping from expert names, such as `ffn.3.17`, to modules with input and output shape
+        `(rows, width)`. If two servers host the same name, callers use the one that started later.
+      optimizer: Callable that creates a `torch.optim` optimizer from parameters, such as
+        `functools.partial(torch.optim.Adam, lr=1e-3)`. Optimizers that operate on whole matrices
+        (Muon, Adafactor), need a closure (LBFGS) or need sparse gradients are rejected.
+      schedule: Maps an expert's step number to a learning rate multiplier. Defaults to a constant
+        1.
+      device: Device on which the experts run.
+      wait_s: Timeout in seconds for hosting to start.
+
     Raises:
-      NodeError: the run has no such experts, the optimizer or a module cannot be used, or the run cannot be entered.
+      NodeError: If the run does not define these experts, the optimizer or a module is unsupported,
+        or the run cannot be joined.
     """
 
     def __init__(
@@ -79,31 +88,41 @@ class Server:
         _check_shapes(self._part, run)
 
     def wait(self, seconds: float | None = None) -> None:
-        """Serve until the time is over, or the node ends; Ctrl-C ends it too."""
+        """Block until `seconds` have elapsed, the node stops or Ctrl-C is pressed."""
         self._part.wait_ended(seconds)
 
     @property
     def steps(self) -> dict[str, int]:
-        """Optimizer steps of each expert."""
+        """The number of optimizer steps taken by each expert, keyed by name."""
         return {str(uid): expert.hosted.version for uid, expert in self._part.hosted.items()}
 
 
 class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
-    """A layer whose experts live in other people's scripts: an ordinary module, used in the script's own threads.
+    """A mixture-of-experts layer whose experts are hosted by other peers' scripts.
 
-    Its parameters are the gate's: train them with the rest of your model. `layer.balance` is the load-balancing loss of the last
-    forward pass: add it, weighted (0.01), to yours. A forward pass in which rows find fewer than `k_min` experts raises
-    `moe.errors.TooFewExpertsError`; it is worth a retry, since hosts come back.
+    This is a regular `nn.Module` that runs in the calling thread. Its only parameters are the
+    gate's; train them with the rest of the model. `layer.balance` holds the load-balancing loss of
+    the last forward pass. Add it to your loss with a small weight, such as 0.01.
+
+    The forward pass raises `murmura.moe.errors.TooFewExpertsError` if rows reach fewer than `k_min`
+    experts. A retry can succeed once hosts return.
 
     Args:
-      swarm: entered already.
-      name: of the layer.
-      k: experts for each row.
-      wait_for: experts to wait for before the first batch; a layer begins with those that it has found.
-      wait_s: how long to wait for them.
-      others: as for `moe.layer.RemoteMixtureOfExperts`.
+      swarm: An open `Swarm`.
+      name: Name of the layer in the run.
+      k: Number of experts per row.
+      k_min: Minimum number of experts that must respond.
+      route: `"token"` routes each row separately. `"sample"` routes each sample once, by the mean
+        over its middle dimensions.
+      scores: The gate's scoring function, `"product"` or `"cosine"`.
+      noise: Standard deviation of the noise added to gate scores during training.
+      generator: Random number generator for the gate.
+      wait_for: Number of experts to wait for before the first batch. The layer starts with the
+        experts discovered by then.
+      wait_s: Timeout in seconds for discovering them.
+
     Raises:
-      NodeError: the run has no such layer, or nobody hosts an expert of it.
+      NodeError: If the run has no such layer, or too few of its experts are found in time.
     """
 
     def __init__(

@@ -1,9 +1,12 @@
-"""A node inside somebody's own script: p2pd, directory and one trio thread behind a `with` block. No torch here.
+"""Run a node inside a script with `murmura.join`.
 
+A context manager owns p2pd, the DHT and one trio thread. The thread runs the same code as the
+daemon (`murmura.node.assembly.daemon.serve`), but the script supplies the training mode. This
+module does not import torch.
+
+Example:
     with murmura.join("murmura1...") as swarm:
         ...
-
-It is the daemon's own composition (`node.assembly.daemon.serve`) in a thread, with the script where the daemon builds a mode.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ Part = TypeVar("Part")
 
 
 class Swarm:
-    """A run that this script takes part in. Use it as a context manager; made by `join`."""
+    """A script's connection to a run, returned by `join`. Use it as a context manager."""
 
     def __init__(self, startup_of: Callable[[Path, Path], Any], folder: Path | None) -> None:
         self._startup_of = startup_of
@@ -63,7 +66,7 @@ class Swarm:
         self._while_leaving: Callable[[], None] = lambda: self._thread.join(_LEAVE_LOOK_S)
 
     def __enter__(self) -> Swarm:
-        """Start the network. Raises NodeError when it cannot start."""
+        """Start the node. Raises `NodeError` on failure."""
         self._thread.start()
         opened = self._opened.get(timeout=START_S)
         if isinstance(opened, BaseException):
@@ -78,7 +81,7 @@ class Swarm:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Leave: tell the others, stop the children. Whatever the block raised goes on."""
+        """Notify peers and stop child processes. Exceptions from the block propagate."""
         self._wanted.put(None)
         if self._node is not None and self._thread.is_alive():
             reason = "the script is done" if error is None else f"the script ended: {kind}"
@@ -89,38 +92,47 @@ class Swarm:
             raise self._failure
 
     def open(self) -> Swarm:
-        """Do what the beginning of a `with` block does, unless that was done."""
+        """Start the node, as entering a `with` block does, unless it is already running.
+
+        Raises:
+          NodeError: If the node cannot start or the swarm has been closed.
+        """
         if self.entered and not self._thread.is_alive():
             raise NodeError("this swarm was left", "murmura.join(...) opens another one")
         return self if self.entered else self.__enter__()
 
     def leave(self) -> None:
-        """Do what the end of the `with` block does."""
+        """Leave the run and stop the node, as exiting a `with` block does."""
         self.__exit__(None, None, None)
 
     close = leave
 
     @property
     def entered(self) -> bool:
+        """Whether the swarm has been opened. Remains true after leaving."""
         return self._node is not None
 
     # --- what a script asks ---
 
     @property
     def run(self) -> RunSpec:
-        """The run; a script that joins waits until a peer has told it. Raises NodeError."""
+        """The run specification. When joining, blocks until a peer has sent it.
+
+        Raises:
+          NodeError: If the swarm is not open or no peer responds in time.
+        """
         self._in_trio_async(self._run_known)
         return self._here.run
 
     @property
     def invite(self) -> str:
-        """The line with which others join, scripts and daemons alike."""
+        """The invite that other scripts and daemons use to join the run."""
         node = self._here
         text: str = self.in_trio(lambda: node.membership.invite(node.host.addresses()).to_text())
         return text
 
     def status(self) -> dict[str, Any]:
-        """Return what `murmura status --json` would say."""
+        """Return the node's status in the format of `murmura status --json`."""
         node = self._here
         report: dict[str, Any] = self.in_trio(lambda: build_status(node, now_unix_s=unix_s()))
         return report
@@ -128,7 +140,11 @@ class Swarm:
     # --- what trains in a script ---
 
     def part(self, kind: type[Part], make: Callable[[], Part]) -> Part:
-        """Return what this script takes part with, made at the first call. Raises NodeError when that is of another kind."""
+        """Return the script's training component, creating it with `make` on the first call.
+
+        Raises:
+          NodeError: If the existing component is not an instance of `kind`.
+        """
         if self._part is None:
             self._part = make()
         if not isinstance(self._part, kind):
@@ -142,12 +158,16 @@ class Swarm:
         on_end: Callable[[str], None],
         while_leaving: Callable[[], None] | None = None,
     ) -> None:
-        """Take part in the run with this mode, once. Raises NodeError the second time.
+        """Register the training mode that this node runs.
 
         Args:
-          make: called in another thread, once the run is known.
-          on_end: told why when the network ends by itself.
-          while_leaving: called again and again by the thread that leaves, until the node has left; does not wait long.
+          make: Creates the mode. Called in another thread once the run is known.
+          on_end: Called with the reason when the node stops.
+          while_leaving: Called repeatedly by the leaving thread until the node has left. Must
+            return promptly.
+
+        Raises:
+          NodeError: If a mode is already registered.
         """
         if self._takes_part:
             raise NodeError(
@@ -203,7 +223,11 @@ class Swarm:
         return self._node
 
     def in_trio(self, fn: Callable[..., Any], *args: Any) -> Any:
-        """Return what this returns in the node's thread. Raises trio.RunFinishedError."""
+        """Call `fn(*args)` in the node's trio thread and return the result.
+
+        Raises:
+          trio.RunFinishedError: If the node has stopped.
+        """
         return trio.from_thread.run_sync(fn, *args, trio_token=self._token)
 
     def _in_trio_async(self, fn: Callable[..., Any], *args: Any) -> Any:
@@ -223,17 +247,25 @@ def join(
     listen: Sequence[str] = ("/ip4/0.0.0.0/tcp/0",),
     private: bool = False,
 ) -> Swarm:
-    """Open the network for a script, without a daemon. Use the result as a context manager.
+    """Join or start a run from a script, without a daemon.
+
+    One of `invite`, `run_file` and `run` is required.
 
     Args:
-      invite: of a run that others are in already.
-      run_file: a run file: this script begins that run. One of the three must be given.
-      run: the same, as an object (`murmura.script_run`).
-      state_dir: where the identity is kept, for a script that comes back as the same peer; None forgets it.
-      listen: addresses, as for `murmura run`; `/ip4/127.0.0.1/tcp/0` for this machine only.
-      private: beginning a run: only who has the invite may take part.
+      invite: Invite of an existing run.
+      run_file: Path to the run file of a run to start.
+      run: Specification of a run to start, for example from `murmura.script_run`.
+      state_dir: Directory that stores the peer's identity, so that a restarted script rejoins as
+        the same peer. If `None`, the identity is temporary.
+      listen: Multiaddresses to listen on, as for `murmura run`. Use `/ip4/127.0.0.1/tcp/0` to
+        accept local connections only.
+      private: Whether a new run admits only peers that have the invite.
+
+    Returns:
+      A `Swarm` to use as a context manager.
+
     Raises:
-      NodeError: an invite or a run file that is wrong.
+      NodeError: On entering the swarm, if the invite or the run file is invalid.
     """
 
     def startup(folder: Path, runtime: Path) -> Any:

@@ -1,11 +1,12 @@
-"""`murmura.Optimizer`: a torch optimizer whose model is averaged with those of other peers.
+"""Average a model with other peers by wrapping its optimizer in `murmura.Optimizer`.
 
-with murmura.join(invite) as swarm:
-    optimizer = murmura.Optimizer(swarm, torch.optim.SGD(model.named_parameters(), lr=0.1))
-    for x, y in batches:
-        optimizer.zero_grad()
-        loss_of(model(x), y).backward()
-        optimizer.step()
+Example:
+    with murmura.join(invite) as swarm:
+        optimizer = murmura.Optimizer(swarm, torch.optim.SGD(model.named_parameters(), lr=0.1))
+        for x, y in batches:
+            optimizer.zero_grad()
+            loss_fn(model(x), y).backward()
+            optimizer.step()
 """
 
 from __future__ import annotations
@@ -58,7 +59,16 @@ MODES: Final[dict[str, Callable[[RunContext, VectorLearner, ScriptThread], Scrip
 def script_run(
     name: str, optimizer: torch.optim.Optimizer, strategy: Strategy | None = None
 ) -> RunSpec:
-    """Return a run for scripts that train a model like this one; by gossip, if nothing else is said."""
+    """Create a run specification for scripts that use `murmura.Optimizer`.
+
+    Args:
+      name: Name of the run.
+      optimizer: Optimizer whose parameter names, shapes and dtypes all peers must match.
+      strategy: The averaging strategy. Defaults to gossip.
+
+    Returns:
+      A specification to pass to `murmura.join` as `run`.
+    """
     strategy = strategy or GossipSpec()
     return RunSpec(
         name=name,
@@ -74,10 +84,13 @@ def script_run(
 def attached_run(
     name: str, model: ScriptModelSpec, strategy: Strategy | None = None, *, steps: int | None = None
 ) -> RunSpec:
-    """Return a run for scripts that attach such a model; by DiLoCo, if nothing else is said.
+    """Create a run specification for scripts that use `murmura.attach`.
 
     Args:
-      steps: after so many all have the same model, and the run is over; None: it has no end.
+      name: Name of the run.
+      model: Description of the model that all peers must match.
+      strategy: The averaging strategy. Defaults to DiLoCo.
+      steps: Length of the run, after which all peers have the same model. `None` means no limit.
     """
     strategy = strategy or _together(steps)
     return RunSpec(
@@ -92,8 +105,12 @@ def attached_run(
 
 
 def _together(steps: int | None) -> CollectiveSpec:
-    """Some dozen averages at least, also in a short run; plain ones, since an outer momentum needs hundreds (benchmarks.attach). Those
-    who are a step behind are waited for: friends are few, and want their work to count."""
+    """Return the default DiLoCo settings, which give even a short run about a dozen rounds.
+
+    Rounds use plain averaging because outer momentum needs hundreds of them (benchmarks.attach).
+    They wait for stragglers that are a step behind, since every contribution matters in a small
+    group.
+    """
     local_steps = min(30, max(1, (steps or WITHOUT_END) // 12))
     return CollectiveSpec(
         local_steps=local_steps, outer_rate=1.0, outer_momentum=0.0, gather_floor_s=5.0
@@ -101,17 +118,20 @@ def _together(steps: int | None) -> CollectiveSpec:
 
 
 class Optimizer(torch.optim.Optimizer):
-    """Steps a torch optimizer, and takes part in the run between two steps.
+    """Wraps a PyTorch optimizer and averages its parameters with other peers between steps.
 
-    The model is the script's own; its parameters are moved into one block of memory, which torch does not notice. Making it
-    waits until there is a model to go on from: the script's, or a neighbour's where the run is under way.
+    The script keeps its model, whose parameters are transparently moved into a contiguous buffer.
+    The constructor blocks until the initial parameters are available: the script's own, or a peer's
+    if the run is in progress.
 
     Args:
-      swarm: entered already.
-      optimizer: any of torch.optim but LBFGS, over `model.named_parameters()` (names) or `model.parameters()` (numbers).
-      strategy: how to average. None takes the run's; another one than the run's is refused.
+      swarm: An open `Swarm`.
+      optimizer: Any `torch.optim` optimizer except LBFGS. Parameters are identified by name if it
+        was built from `model.named_parameters()`, or by index if from `model.parameters()`.
+      strategy: The averaging strategy. Defaults to the run's strategy, and must match it if given.
+
     Raises:
-      NodeError: the run is of another model, or of another mode.
+      NodeError: If the run uses a different model, mode or strategy.
     """
 
     def __init__(
@@ -159,10 +179,11 @@ class Optimizer(torch.optim.Optimizer):
         self._optimizer.zero_grad(set_to_none=set_to_none)
 
     def step(self, loss: float | Callable[[], Any] | None = None) -> Any:
-        """Do the optimizer's step, then what the swarm wants done with the model.
+        """Perform one optimizer step, then any averaging that is due.
 
         Args:
-          loss: of the batch, for the status; or what computes it again, as torch's optimizers take it.
+          loss: The batch loss, for status reports, or a closure that reevaluates the model and
+            returns the loss, as in `torch.optim`.
         """
         value = self._optimizer.step(loss) if callable(loss) else self._optimizer.step()
         known = value if callable(loss) else loss

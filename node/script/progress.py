@@ -1,4 +1,4 @@
-"""What a script's terminal is told of its run: who takes part, when the next average is, and how it ended."""
+"""Progress messages for scripts: peer count, next averaging round and final outcome."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""`murmura.TrainerCallback`: a `transformers.Trainer` takes part in a run, and so does what is built on it.
+"""Connect a `transformers.Trainer`, or a trainer built on it, to a run.
 
-Trainer(model, arguments, train_dataset=..., callbacks=[murmura.TrainerCallback(invite)]).train()
+Example:
+    callback = murmura.TrainerCallback(invite)
+    Trainer(model, arguments, train_dataset=..., callbacks=[callback]).train()
 """
 
 from __future__ import annotations
@@ -38,15 +40,17 @@ _LOOK_S: Final = 0.5
 
 
 class TrainerCallback(_Base):  # type: ignore[misc]
-    """Attaches the Trainer's optimizer when training begins, and leaves when `train()` returns or raises.
+    """Attaches a Trainer's optimizer to a run until `train()` returns or raises.
 
-    A new run is as long as the Trainer that begins it. At its end all Trainers in it stop with the same model, which `save_model`
-    then writes; one whose own steps are over before leaves earlier.
+    A new run has as many steps as the Trainer that starts it. When the run ends, all Trainers stop
+    with the same model, which `save_model` can then write. A Trainer that reaches its own step
+    limit first leaves early.
 
     Args:
-      swarm_or_invite: of a run that friends are in; None begins one and prints its invite.
-      strategy: how to average; see `murmura.attach`.
-      options: further ones of `murmura.attach`.
+      swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and
+        prints its invite.
+      strategy: The averaging strategy. See `murmura.attach`.
+      **options: Additional keyword arguments for `murmura.attach`.
     """
 
     def __init__(
@@ -60,7 +64,7 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         self._strategy = strategy
         self._options = options
         self.attached: Attachment | None = None
-        """While it trains, and after."""
+        """The `Attachment`, available during and after training."""
 
     def on_train_begin(
         self, args: Any, state: Any, control: Any, *, model: Any, optimizer: Any, **_: Any
