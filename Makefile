@@ -6,7 +6,8 @@ STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt
 EXTRAS = import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"], sep=",")
 # Tests in one file may share nodes, so each file stays with one worker.
-JOBS ?= $(shell nproc)
+# One more worker than cores, because process tests spend much of their time waiting.
+JOBS ?= $(shell expr $$(nproc) + 1)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
 QUICK := smoke or not (process or slow)
 

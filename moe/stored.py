@@ -73,6 +73,8 @@ def stored_model(run: RunSpec, checkpoints: Sequence[Checkpoint]) -> StoredModel
     trunks = [c for c in current if c.manifest.part == TRUNK]
     experts = {part: c for part, c in _newest(current).items() if part != TRUNK}
     step = max((c.manifest.version for c in trunks), default=0)
+    if step >= run.training.steps:  # a trainer that left early has no share in the final model
+        trunks = [trunk for trunk in trunks if trunk.manifest.version == step]
     missing = [part for part in checkpoint_parts(run) if part != TRUNK and part not in experts]
     if len(trunks) < trainers:
         missing.insert(0, f"{trainers - len(trunks)} of {trainers} trunks")

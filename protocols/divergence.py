@@ -39,7 +39,8 @@ class Divergence:
 
     def retract(self, *, last: bool = False) -> None:
         """Count the newest step as failed after all: the parameters that it left are unusable."""
-        self._failed.pop()
+        if self._failed:
+            self._failed.pop()
         self.record(finite=False, last=last)
 
     def retry(self) -> None:

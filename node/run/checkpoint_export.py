@@ -14,7 +14,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.saving import describe, save_model
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
 from murmura.swarm.state.export import ExportError
 from murmura.swarm.state.stored_model import PartsMissingError, StoredModel, load_parameters
 
@@ -37,8 +37,13 @@ def export_checkpoints(
       refused: checkpoints whose manifest is unreadable; the final one may be among them.
     """
     steps, info = run.training.steps, info_of(run.mode)
+    needed = info.checkpoint_parts(run)
+    if final and len(needed) == 1:  # every node has a whole model; the first one's is wanted
+        checkpoints = [c for c in checkpoints if c.folder.parent == checkpoints[0].folder.parent]
+    # Where parts count separate steps, only the first one counts the run's.
+    paced = [c for c in checkpoints if not info.stored_model or c.manifest.part == needed[0]]
     candidates = list(_candidates(run, checkpoints, step))
-    if final and any(c.manifest.version >= steps for c in checkpoints):
+    if final and any(c.manifest.version >= steps for c in paced):
         del candidates[1:]
     model = _first_readable(candidates, step)
     if final and model.step < steps:
@@ -67,7 +72,7 @@ def _candidates(
     needed = info.checkpoint_parts(run)
     shared: dict[tuple[int, int], dict[str, Checkpoint]] = {}
     private: list[Checkpoint] = []
-    for checkpoint in sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True):
+    for checkpoint in latest_first(checkpoints, run.training.steps):
         manifest = checkpoint.manifest
         if step not in (None, manifest.version):
             continue
@@ -117,12 +122,11 @@ def _first_readable(
 
 
 def _explained(error: Exception) -> NodeError:
-    live = "start the nodes with `murmura run` and export while they run"
+    damaged = "the checkpoint is damaged: " if isinstance(error, CheckpointRefusedError) else ""
+    hint = "start the nodes with `murmura run` and export while they run"
     if isinstance(error, PartsMissingError):
-        return NodeError(str(error), f"{live}, or name their state directories with --also DIR")
-    if isinstance(error, CheckpointRefusedError):
-        return NodeError(
-            f"the checkpoint is damaged: {error}",
-            f"{live}; `murmura checkpoints export PATH` writes the newest intact checkpoint",
-        )
-    return NodeError(str(error), live)
+        hint += ", or name their state directories with --also DIR"
+    older = (
+        "`murmura checkpoints export PATH` writes the newest complete checkpoint, if there is one"
+    )
+    return NodeError(f"{damaged}{error}", f"{hint}; {older}")

@@ -604,15 +604,22 @@ class Collective:
         effects = self.progress.go_on(
             now_s, self.contacts, [fragment.status for fragment in self.fragments]
         )
-        ahead = self.progress.step - self.step
-        comes = not self.ready and not self._kept and self.progress.step > 0
-        if comes or (ahead > 0 and (not self.ready or ahead > self._spec.local_steps)):
-            self.step = min(self.progress.step, self._schedule.steps)
+        self._follow_step()
         for index, version in self.progress.rounds.items():
             if self.step < self._schedule.steps:
                 self._calls.hear(index, version, step=self.step)
         self.progress.rounds.clear()
         return [*effects, *self._cancel_old_rounds()]
+
+    def _follow_step(self) -> None:
+        """Skip to the step that the others have reached."""
+        step = self.progress.step
+        if step >= self._schedule.steps and self.progress.is_behind:
+            return  # if the fetch fails, our older state must not pass for the final one
+        ahead = step - self.step
+        comes = not self.ready and not self._kept and step > 0
+        if comes or (ahead > 0 and (not self.ready or ahead > self._spec.local_steps)):
+            self.step = min(step, self._schedule.steps)
 
     def _cancel_old_rounds(self) -> list[CollectiveEffect]:
         """Nobody else comes to a round of a state that the others have left behind."""

@@ -187,6 +187,7 @@ class PeerProgress:
 
     def _question(self, now_s: float, contacts: Sequence[PeerID]) -> list[CollectiveEffect]:
         if not contacts:
+            self._forget_step_if_behind()
             self._rest(now_s)
             return []
         self._state = "asking"
@@ -202,6 +203,7 @@ class PeerProgress:
     def _conclude(self, mine: Sequence[FragmentStatus]) -> None:
         """Everybody has answered, or had the time to."""
         said = {peer: found for peer, found in self._answers.items() if found.fragments}
+        self._forget_step_if_behind()
         self.step = max(self.step, step_of(said))
         self._behind.clear()
         self.rounds.clear()
@@ -224,6 +226,11 @@ class PeerProgress:
             self._lines[index] = verdict.line, own.lines[0]
         self._state = "fetching"
         self.wake_at_s = math.inf  # the shell's deadline bounds a fetch
+
+    def _forget_step_if_behind(self) -> None:
+        """The peers that reported the step may have left before we had their state."""
+        if self._behind:
+            self.step = 0
 
     def _waits_for_round(
         self, index: int, verdict: Verdict, found: Mapping[PeerID, FragmentStatus]

@@ -139,7 +139,7 @@ class Gossip:
         """Of this epoch."""
         self._trained = trained
         self._averages = averages
-        self._since_snapshot = 0
+        self._since_snapshot = int(self.finished)  # a resumed final model is offered, too
         self._since_average = [0] * self._parts
         self._awaited: type[JobDone] | None = None
         """The event that ends the job in progress."""

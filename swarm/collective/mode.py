@@ -35,6 +35,7 @@ from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.checkpoint import latest_first
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.verification.verifier import Verifier
@@ -207,7 +208,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         keeper = self._context.keeper
         found = await keeper.scan(self._run.training.steps + LAST_ROUNDS_MAX)
         _, own = await resources.compute.run_own(holder.whole)
-        for checkpoint in found:
+        for checkpoint in latest_first(found, self._run.training.steps):
             manifest = checkpoint.manifest
             histories = histories_of(manifest.note_bytes, len(holder.histories))
             if manifest.part != OUTER or histories is None:

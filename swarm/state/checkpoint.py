@@ -13,7 +13,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -131,6 +131,20 @@ def scan(
             refused.append(Refused(path, str(error)))
     found.sort(key=lambda checkpoint: checkpoint.manifest.order, reverse=True)
     return found, refused
+
+
+def latest_first(checkpoints: Iterable[Checkpoint], steps: int) -> list[Checkpoint]:
+    """Sort the checkpoints of a run of `steps` steps.
+
+    Versions past the end are retries of the final round. A peer may abandon one of them for the
+    others' result, which has a lower version, so among those the one written last comes first.
+    """
+
+    def age(checkpoint: Checkpoint) -> tuple[int, int, float]:
+        manifest = checkpoint.manifest
+        return manifest.epoch, min(manifest.version, steps), manifest.written_unix_s
+
+    return sorted(checkpoints, key=age, reverse=True)
 
 
 def _manifest_paths(folder: Path) -> Iterator[Path]:

@@ -38,6 +38,7 @@ class OwnModel:
         self._steps = steps
         self._unix_s = unix_s
         self._epoch = 0
+        self._ended = False
         self.loaded = OwnNote()
         """What was said of the model that was loaded."""
 
@@ -95,4 +96,7 @@ class OwnModel:
     async def offer(self, learner: Learner, averages: int, compute: ComputeThread) -> None:
         """Say that a batch is trained."""
         last = learner.trained >= self._steps
+        if self._ended:  # the final model was rolled back or replaced, and has the same version
+            self.new_epoch()
+        self._ended = last
         await self._keeper.offer(self.part(learner, OwnNote(averages=averages)), compute, last=last)

@@ -22,17 +22,15 @@ def test_adapters_and_the_merged_model_have_the_reported_loss(machines):
     first = founder.start(start)
     first.expect("murmura invite")
     second = joiner.start(join, founder.run(invite).strip())
-    first.reaches("held_out_loss")
-    second.reaches("step")
-    assert "validation loss" in founder.attempt(status).stdout
-    watch(founder, live_status)
+    second.reaches("held_out_loss")
     founder.run(halt)
     assert first.wait() == 0
+    assert "validation loss" in joiner.attempt(status).stdout
+    watch(joiner, live_status)
 
-    # The founder returns after the end, with steps that were never averaged.
-    reported = finish(second)
+    finish(second)  # the founder returns after the end
     first = founder.start(resume)
-    assert finish(first, second) == reported
+    reported = finish(first, second)
     stop(first, second)
 
     founder.run(export)

@@ -13,6 +13,10 @@ import murmura
 from murmura.node.assembly.status import unhealthy_reasons
 from murmura.node.cli.entry import run as cli
 from murmura.node.run import checkpoints
+from murmura.protocols.ids import RunID
+from murmura.swarm.state.checkpoint import scan
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
+from murmura.swarm.state.part import PartFacts
 from tests.node.nodes import invite_of
 from tests.node.runs import sha256_of_text
 from tests.node.test_collective import finished, play, train, until
@@ -112,6 +116,8 @@ def test_the_offline_export_equals_the_live_one_and_has_the_reported_loss(tmp_pa
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
 def test_a_node_that_reports_finished_has_saved_the_final_model(tmp_path, mode):
     status = finish(tmp_path, mode, nodes=2, graceful=False)
+    assert export(tmp_path, "--also", str(tmp_path / "two")) == 0
+    assert_equals_live(tmp_path)
     assert export(tmp_path) == 0
     assert_equals_live(tmp_path)
     assert measured_loss(tmp_path) == pytest.approx(status["held_out_loss"], abs=1e-4)
@@ -149,7 +155,7 @@ def test_an_older_model_replaces_a_damaged_final_one_only_on_request(tmp_path, c
 
 
 @pytest.mark.parametrize("steps", [8, 300])
-@pytest.mark.parametrize("lr", [1e4, 1e30])
+@pytest.mark.parametrize("lr", [1e4, pytest.param(1e30, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("mode", ["collective", "gossip"])
 def test_a_diverged_run_is_unhealthy_and_not_finished(tmp_path, mode, lr, steps):
     write_run(tmp_path, mode, steps=steps, lr=lr)
@@ -204,3 +210,26 @@ def test_a_final_model_adopted_after_a_partition_replaces_the_stored_one(tmp_pat
     for name in ("one", "two"):
         assert export(tmp_path, node=name) == 0
         assert_equals_live(tmp_path)
+
+
+def test_an_abandoned_retry_of_the_final_round_is_not_exported(tmp_path):
+    finish(tmp_path, "collective")
+    (folder,) = tmp_path.glob("one/runs/*/checkpoints")
+    run = RunID.from_text(folder.parent.name)
+    final = next(c for c in scan(folder, run)[0] if c.manifest.part == "outer")
+    other = {name: tensor + 1 for name, tensor in load_checkpoint(final, None).items()}
+    write_checkpoint(folder, run, "outer", STEPS + 2, other, PartFacts(), now_unix_s=1.0)
+    assert export(tmp_path) == 0
+    assert_equals_live(tmp_path)
+
+
+def test_peers_that_restart_after_the_end_still_offer_their_models(tmp_path):
+    finish(tmp_path, "gossip", nodes=2)
+
+    async def script(world):
+        first, one = await start(world, "one")
+        await until((await start(world, "two", joins=first))[1], finished)
+        await until(one, lambda status: status.get("neighbours_live"))
+        assert (await one.export(tmp_path / "mean", {"consensus": True}))["models"] == 2
+
+    play(tmp_path, script)

@@ -425,3 +425,17 @@ def test_a_halted_peer_follows_the_others_to_the_final_model(recovers):
     assert len(lines(world)) == 1
     assert work(world)[peer(0)] == 200
     assert (work(world)[peer(2)] > 100) == recovers
+
+
+@pytest.mark.parametrize("kept_steps", [0, 20])
+def test_a_peer_that_fails_to_fetch_the_final_model_trains_the_remaining_steps(kept_steps):
+    world = started(SPECS[0], peers=1, steps=60)
+    world.run(100.0)
+    kept = [Fragment(kept_steps, (b"a" * 16,))] if kept_steps else None
+    late = world.add(1, step=kept_steps, fragments=kept)
+    world.run(100.2)
+    assert late.core.progress.is_behind
+    world.kill(0)
+    world.run(400.0)
+    assert late.core.finished
+    assert late.trained == 60 - kept_steps

@@ -97,3 +97,16 @@ def test_the_last_batch_is_written_whatever_the_pace(tmp_path: Path) -> None:
         assert [c.manifest.version for c in await kept.scan()] == [3]
 
     trio.run(main)
+
+
+def test_a_final_model_that_is_rolled_back_is_written_again(tmp_path: Path) -> None:
+    async def main() -> None:
+        trained, again, model = learner(), learner(), own(tmp_path, steps=1)
+        trained.train_batch()
+        await model.offer(trained, 0, COMPUTE)
+        trained.replace_parameters(None)
+        await model.offer(trained, 0, COMPUTE)
+        assert await own(tmp_path).resume(again, COMPUTE)
+        assert torch.equal(again.flat, trained.flat)
+
+    trio.run(main)
