@@ -230,8 +230,13 @@ class TrainingService:
         for option in options:
             if option not in known:
                 raise NodeError(f"--{option} says nothing in a run of mode {self.name}")
+        progress = self.progress()
+        warnings = (
+            [] if progress.finished else ["the run has not finished: this is not the final model"]
+        )
         try:
-            return await self._mode.export(path, options)
+            facts = await self._mode.export(path, options)
+            return facts | {"warnings": [*warnings, *progress.problems]}
         except ExportRefusedError as error:
             raise NodeError(str(error), "try again in a moment") from error
         except DataError as error:

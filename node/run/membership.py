@@ -169,7 +169,7 @@ def resolve(
     if spec is None and invite is None:
         raise ConfigError(
             "no run to take part in",
-            "`murmura run --join INVITE` joins one, `murmura run --run FILE` starts one",
+            "`murmura run --join INVITE` joins one, `murmura run TEXT` or `murmura run --run FILE` starts one",
         )
     if spec is not None and invite is not None and spec.run_id != invite.run:
         raise ConfigError(

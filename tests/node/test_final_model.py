@@ -82,7 +82,7 @@ def finish(folder, mode, *, nodes=1, graceful=True):
         if nodes == 2:
             services.append((await start(world, "two", joins=first))[1])
         statuses.extend([await until(service, finished) for service in services])
-        await services[0].export(folder / "live", {})
+        assert (await services[0].export(folder / "live", {}))["warnings"] == []
         for service in services if graceful else ():
             await service.drain(4.0)
 
@@ -166,6 +166,8 @@ def test_a_diverged_run_is_unhealthy_and_not_finished(tmp_path, mode, lr, steps)
         assert not status["finished"], status
         assert math.isfinite(status["loss"])
         assert any("diverged" in reason for reason in unhealthy_reasons(node))
+        await service.drain(4.0)  # lets the last rollback end
+        assert "diverged" in str((await service.export(tmp_path / "live", {}))["warnings"])
 
     play(tmp_path, script)
 

@@ -10,6 +10,7 @@ from murmura.node.cli.commands.checkpoints import also_option, export_last_run, 
 from murmura.node.cli.options import connect, json_option, node_options, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NotRunningError
+from murmura.protocols.shown import shown
 
 _EXPORT_S = 600.0
 
@@ -65,6 +66,8 @@ def command(
             raise
         answer = {"schema_version": 1, **found}
         click.echo("no node is running; exported from the stored checkpoints", err=True)
+    for warning in answer.pop("warnings", ()):
+        click.echo(shown(warning), err=True)
     start = answer.pop("start", None)
     if as_json:
         print_json(answer if start is None else answer | {"start": start})
