@@ -37,7 +37,7 @@ def at(stage: int, scenario: Scenario) -> None:
             await scenario(stranger)
             await stranger.check_serves()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_tensors_that_do_not_fit_are_refused_by_name_and_nothing_is_counted() -> None:
@@ -144,7 +144,7 @@ def test_another_run_is_refused_before_anything_is_read() -> None:
                     assert code == "wrong-run"
             await stranger.check_serves()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def leases_that_are_none(stranger: Stranger) -> list[tuple[str, Grant | None]]:
@@ -230,7 +230,7 @@ def test_a_repeated_request_counts_once() -> None:
             assert host is not None
             assert host.stage.counted == 1
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_device_error_makes_the_gradient_broken_and_the_member_starts_the_step_again() -> None:
@@ -260,7 +260,7 @@ def test_a_device_error_makes_the_gradient_broken_and_the_member_starts_the_step
             assert peer.ledger.tally.counted == 0
             await stranger.check_serves()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_full_queue_is_said_and_a_step_gets_through_all_the_same() -> None:
@@ -287,7 +287,7 @@ def test_a_full_queue_is_said_and_a_step_gets_through_all_the_same() -> None:
             await stranger.swarm.until(lambda: not opened.compute.waiting)
             await stranger.check_serves()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 async def _fill(compute: Any) -> None:
@@ -306,7 +306,7 @@ def test_a_draining_node_says_so() -> None:
             peer.draining = False
             await stranger.check_serves()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 def test_a_stage_that_is_not_ready_says_so_at_once() -> None:
