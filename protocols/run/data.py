@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Annotated, Literal, TypeAlias
+from dataclasses import dataclass, field
+from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
-from murmura.protocols.schema import Range, Size
+from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.schema import Natural, Range, Size
 
 HeldOut: TypeAlias = Annotated[float, Range(0.001, 0.5)]
 Sha256: TypeAlias = Annotated[str, Size(64, 64)]
@@ -75,6 +76,51 @@ class ChatsSpec(DocumentsSpec):
     turns: TurnsSpec
 
 
+_Column: TypeAlias = Annotated[str, Size(0, 256)]
+SKIP_MAX: Final = 4096
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ColumnsSpec:
+    """`[data.columns]`: the columns that form a conversation, if their names are not recognized."""
+
+    prompt: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
+    """Joined with blank lines to form the user's message."""
+    answer: _Column = ""
+    system: _Column = ""
+    messages: _Column = ""
+    """A list of messages."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExamplesSpec(DocumentsSpec):
+    """A dataset of documents and conversations, trained in shuffled passes. `murmura new` writes it.
+
+    The hash covers the examples and their given splits (`swarm.datasets.prepared`).
+    """
+
+    LOCAL: ClassVar[tuple[str, ...]] = ("pattern",)
+
+    kind: Literal["examples"]  # type: ignore[assignment]  # as above
+    pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
+    """Where the files are on this machine. Not hashed, and never sent."""
+    bytes_max: Annotated[int, Range(1, 1 << 40)] = 1 << 40
+    """Limit on a download of the examples from peers. Data is never truncated to it."""
+    held_out: HeldOut = 0.05
+    """Share of the examples that is sampled for validation, unless the dataset has such a split."""
+    column: _Column = ""
+    """Read this column of every table as plain text. Empty: recognize the columns."""
+    columns: ColumnsSpec = field(default_factory=ColumnsSpec)
+    subset: _Column = ""
+    """The configuration to read, in a dataset that has several."""
+    chat: ChatFormat | None = None
+    """Required if there are conversations."""
+    skip: Annotated[tuple[Natural, ...], Size(0, SKIP_MAX)] = ()
+    """Indices of the examples on which `chat` differs from the model's template."""
+    tokens_sha256: Annotated[str, Size(0, 64)] = ""
+    """Hash of the tokenized examples. A node whose libraries tokenize differently does not train."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionSpec:
     """How labelled samples are cut between peers whose models differ (modes with a whole model on each peer)."""
@@ -115,5 +161,5 @@ class ScriptDataSpec:
 
 
 DataSpec: TypeAlias = (
-    TextSpec | DocumentsSpec | ChatsSpec | ImagesSpec | DigitsSpec | ScriptDataSpec
+    TextSpec | DocumentsSpec | ChatsSpec | ExamplesSpec | ImagesSpec | DigitsSpec | ScriptDataSpec
 )

@@ -12,6 +12,7 @@ _OF_TEXT: Final = {"byte-transformer", "huggingface"}
 _CANNOT: Final = {
     "text": {*_OF_SAMPLES, "script"},
     "documents": {*_OF_SAMPLES, "script"},
+    "examples": {*_OF_SAMPLES, "script"},
     "chats": {*_OF_SAMPLES, "byte-transformer", "script"},
     "images": {*_OF_TEXT, "script"},
     "digits": {*_OF_TEXT, "script"},

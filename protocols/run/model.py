@@ -140,7 +140,8 @@ class HuggingFaceSpec:
 
     TOKENS: ClassVar[str] = "int32"
     """Dtype of a token on its way; a byte elsewhere."""
-    ADDED: ClassVar[tuple[str, ...]] = ("lora",)
+    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files")
+    LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
 
     kind: Literal["huggingface"]
     sha256: Annotated[str, Size(64, 64)]
@@ -156,6 +157,8 @@ class HuggingFaceSpec:
     dtype: Literal["float32"] = "float32"
     lora: LoraSpec | None = None
     """Train adapters alone."""
+    files: Literal[1, 2] = 1
+    """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index."""
     folder: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
     """Where the files are on this machine. Not hashed, and never sent."""
 

@@ -76,7 +76,8 @@ class RunSpec(_Common):
             raise _unknown_mode(self.mode)
         if type(self.table) is not shape:
             raise SchemaError(self.mode, f"must be a {shape.__name__}")
-        if isinstance(self.data, ChatsSpec) and not isinstance(self.model, HuggingFaceSpec):
+        has_chats = isinstance(self.data, ChatsSpec) or getattr(self.data, "chat", None)
+        if has_chats and not isinstance(self.model, HuggingFaceSpec):
             raise SchemaError("model.kind", "must be 'huggingface' to learn from conversations")
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)
@@ -117,26 +118,34 @@ class RunSpec(_Common):
 
         Tables of other modes are absent, so that a new mode changes no run id.
         """
-        plain = encode(self)
+        plain = _hashed_form(self)
         plain[self.mode] = plain.pop("table")
         if self.start is None:
             del plain["start"]
         if self.security == SecuritySpec():
             del plain["security"]
-        _leave_out_added(self.table, plain[self.mode])
-        _leave_out_added(self.model, plain["model"])
-        if isinstance(self.model, HuggingFaceSpec):
-            del plain["model"]["folder"]
         return bytes(msgpack.packb(plain))
 
 
-def _leave_out_added(table: Any, plain: dict[str, Any]) -> None:
-    """Leave out the settings that the table names as `ADDED`, where they are at their defaults: a run from before a setting
-    stays what it was."""
-    added: tuple[str, ...] = getattr(table, "ADDED", ())
-    for item in dataclasses.fields(table) if added else ():
-        if item.name in added and getattr(table, item.name) == item.default:
-            del plain[item.name]
+def _hashed_form(value: Any) -> Any:
+    """Encode a table and those within it, without the keys that must not affect the run ID.
+
+    A table lists them in two class variables. `ADDED` keys are omitted at their defaults, so that
+    runs from before the key keep their IDs. `LOCAL` keys describe one machine and are always omitted.
+    """
+    if not dataclasses.is_dataclass(value):
+        return encode(value)
+    added, local = getattr(value, "ADDED", ()), getattr(value, "LOCAL", ())
+    return {
+        item.name: _hashed_form(getattr(value, item.name))
+        for item in dataclasses.fields(value)
+        if item.name not in local
+        and not (item.name in added and getattr(value, item.name) == _default_of(item))
+    }
+
+
+def _default_of(item: dataclasses.Field[Any]) -> Any:
+    return item.default if item.default_factory is dataclasses.MISSING else item.default_factory()
 
 
 def common_fields() -> tuple[str, ...]:
@@ -182,6 +191,7 @@ def run_from_canonical_bytes_untrusted(raw: bytes, expected: RunID) -> RunSpec:
         run = run_from_plain(unpack_untrusted(raw))
     except SchemaError as error:
         raise UnknownRunError(f"this program cannot take part in the run: {error}") from error
-    if isinstance(run.model, HuggingFaceSpec) and run.model.folder:
+    tables = (run.data, run.model)
+    if any(getattr(table, key) for table in tables for key in getattr(table, "LOCAL", ())):
         raise RemoteProtocolError("a run that is sent names no folder of this machine")
     return run

@@ -31,6 +31,7 @@ def save_model(
     about: Mapping[str, Any],
     *,
     merge: bool = False,
+    dtype: str = "",
 ) -> int:
     """Write a model, and return its size in bytes. Raises DataError, OSError.
 

@@ -1,0 +1,1 @@
+"""Chat formats: what a chat template writes around messages, as data. No torch here."""

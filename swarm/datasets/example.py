@@ -1,0 +1,66 @@
+"""Training examples, independent of the file they came from and of any model."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Final, Literal, TypeAlias
+
+from murmura.protocols.schema import Size
+
+TEXT_MAX: Final = 16 << 20
+"""Characters in one example."""
+Text: TypeAlias = Annotated[str, Size(0, TEXT_MAX)]
+Role: TypeAlias = Literal["system", "user", "assistant", "tool"]
+
+
+@dataclass(frozen=True, slots=True)
+class ToolCall:
+    name: str
+    arguments: Text
+    """A JSON object."""
+    id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    role: Role
+    content: Text
+    masked: bool = False
+    """An assistant message that the model reads but does not learn."""
+    reasoning: Text = ""
+    """The assistant's reasoning, if the dataset has it in a field of its own."""
+    tool_calls: tuple[ToolCall, ...] = ()
+    tool_call_id: str = ""
+    """The call that a tool message answers."""
+
+
+@dataclass(frozen=True, slots=True)
+class Conversation:
+    """An optional system message, then turns. The last is an assistant message that is learned."""
+
+    messages: tuple[Message, ...]
+    tools: tuple[Text, ...] = ()
+    """The tools on offer, each a JSON object in OpenAI's format."""
+
+
+@dataclass(frozen=True, slots=True)
+class Passage:
+    """A plain document, or a piece of a long one. All of it is learned."""
+
+    text: Text
+    continues: bool = False
+    """The next passage belongs to the same document."""
+
+
+Example: TypeAlias = Conversation | Passage
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """An example and its origin."""
+
+    example: Example
+    validation: bool = False
+    """The dataset assigns it to its validation split."""
+    source: str = ""
+    """For messages, such as `faq.csv, line 3`. Never hashed or sent."""
