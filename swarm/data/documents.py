@@ -100,7 +100,7 @@ def read_documents(
     if not pattern.strip():
         raise DataError("empty pattern: pass a file, directory or glob")
     text_max = None if memory_max_bytes is None else memory_max_bytes // MEMORY_SHARE
-    files = deque(_ordered(files_of(taken_literally(pattern))))
+    files = deque(ordered(files_of(taken_literally(pattern))))
     pieces: list[bytes] = []
     digest = hashlib.sha256()
     taken: list[TakenFile] = []
@@ -132,7 +132,7 @@ def read_documents(
     )
 
 
-def _ordered(files: Iterable[tuple[str, Path]]) -> list[tuple[str, Path]]:
+def ordered(files: Iterable[tuple[str, Path]]) -> list[tuple[str, Path]]:
     """Return (name, path) without what systems leave behind, in an order that is the same on every machine."""
     found = [
         # Macs take names apart into letters and accents, others keep them as they were typed.
@@ -195,14 +195,15 @@ def _decoded(
                     case "jsonl":
                         return _cut(jsonl_texts(stream, wanted), most)
                     case _:
-                        return _cut(_plain(stream), most)
+                        return _cut(plain_blocks(stream), most)
             except UnicodeDecodeError as error:
                 problem = problem or error
     assert problem is not None
-    raise UnreadableError(_undecoded(problem, encodings))
+    raise UnreadableError(decoding_problem(problem, encodings))
 
 
-def _undecoded(problem: UnicodeDecodeError, encodings: tuple[str, ...]) -> str:
+def decoding_problem(problem: UnicodeDecodeError, encodings: tuple[str, ...]) -> str:
+    """Explain why none of the encodings fits, given the error of the first."""
     if encodings[0] != "utf-8":
         return f"is marked as {encodings[0].upper()} but cannot be decoded: {problem.reason}"
     if len(encodings) > 1:
@@ -211,7 +212,8 @@ def _undecoded(problem: UnicodeDecodeError, encodings: tuple[str, ...]) -> str:
     return f"is not UTF-8: {ENCODING_HINT}" + (f"; a sample word reads {ways}" if ways else "")
 
 
-def _plain(stream: io.TextIOWrapper) -> Iterator[str]:
+def plain_blocks(stream: io.TextIOWrapper) -> Iterator[str]:
+    """Yield a text file in blocks. Raises UnreadableError if it is binary."""
     while block := stream.read(_BLOCK):
         if "\0" in block:
             raise UnreadableError("is not text: it contains NUL bytes")

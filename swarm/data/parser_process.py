@@ -23,8 +23,9 @@ from types import TracebackType
 from typing import IO, Any, BinaryIO, Final
 
 from murmura.swarm.data.errors import UnreadableError
-from murmura.swarm.data.formats import Format, opened
+from murmura.swarm.data.formats import opened
 from murmura.swarm.data.parsers import READERS
+from murmura.swarm.data.row_parsers import ROW_READERS
 
 MEMORY_MAX: Final = 1 << 30
 """Bytes. The largest documents that people write take some hundred megabytes."""
@@ -62,7 +63,9 @@ class Parser:
     ) -> None:
         self._end()
 
-    def pieces(self, path: Path, form: Format, *, encoding: str, column: str) -> Generator[str]:
+    def pieces(
+        self, path: Path, form: str, *, encoding: str = "", column: str = ""
+    ) -> Generator[str]:
         """Yield the text of one file. Who stops early ends the process: the next file gets a new one.
 
         Raises UnreadableError.
@@ -148,7 +151,7 @@ def main() -> None:
 
 def _answer(answers: BinaryIO, path: Path, form: str, encoding: str, column: str) -> None:
     with opened(path) as file:
-        for text in READERS[form](file, encoding, column):
+        for text in (READERS | ROW_READERS)[form](file, encoding, column):
             if text:
                 _write(answers, _TEXT, text)
     _write(answers, _END, "")

@@ -36,7 +36,7 @@ def read_html(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     try:
         from selectolax.lexbor import LexborHTMLParser
     except ImportError as error:
-        raise _needs("selectolax", "documents") from error
+        raise missing_package("selectolax", "documents") from error
     raw = file.read(_HTML_MAX + 1)
     if len(raw) > _HTML_MAX:
         raise UnreadableError(f"has more than {_HTML_MAX >> 20} MiB in one page")
@@ -184,7 +184,7 @@ def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         import pypdf
         from pypdf.errors import PyPdfError
     except ImportError as error:
-        raise _needs("pypdf", "documents") from error
+        raise missing_package("pypdf", "documents") from error
     try:
         reader = pypdf.PdfReader(file)
         if reader.is_encrypted and not reader.decrypt(""):
@@ -207,7 +207,7 @@ def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         import pyarrow as pa
         from pyarrow import parquet
     except ImportError as error:
-        raise _needs("pyarrow", "parquet") from error
+        raise missing_package("pyarrow", "parquet") from error
     try:
         table = parquet.ParquetFile(file)
         wanted = column.strip().casefold()
@@ -225,7 +225,8 @@ def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         raise UnreadableError(f"is damaged: {error}") from error
 
 
-def _needs(package: str, extra: str) -> UnreadableError:
+def missing_package(package: str, extra: str) -> UnreadableError:
+    """Return the error for a format whose library is not installed."""
     return UnreadableError(f"needs {package}, of the extra `{extra}`: pip install {package}")
 
 

@@ -1,0 +1,79 @@
+"""Read binary tables in the parser process. Each piece of text is one row as JSON."""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+import re
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any, BinaryIO, Final
+
+from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.parsers import missing_package
+
+_BATCH_ROWS: Final = 64
+_BUFFER_BYTES: Final = 1 << 20
+
+
+def read_parquet_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    """Yield each row as an object."""
+    try:
+        import pyarrow as pa
+        from pyarrow import parquet
+    except ImportError as error:
+        raise missing_package("pyarrow", "huggingface") from error
+    try:
+        table = parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+        for batch in table.iter_batches(_BATCH_ROWS, use_threads=False):
+            for row in batch.to_pylist(maps_as_pydicts="strict"):
+                yield json.dumps({name: _plain(value) for name, value in row.items()}, default=str)
+    except pa.ArrowException as error:
+        raise UnreadableError(f"is damaged: {error}") from error
+
+
+def _plain(value: Any) -> Any:
+    """Decode bytes, and drop the nulls that pad structs to their common schema."""
+    if isinstance(value, dict):
+        return {key: _plain(item) for key, item in value.items() if item is not None}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    if isinstance(value, bytes):
+        try:
+            return value.decode()
+        except UnicodeDecodeError:
+            return None
+    return value
+
+
+def read_xlsx_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    """Yield [sheet name, row number, cells] for the visible sheets, with formulas' saved results."""
+    try:
+        import openpyxl
+    except ImportError as error:
+        raise missing_package("openpyxl", "huggingface") from error
+    book = openpyxl.load_workbook(file, read_only=True, data_only=True, keep_links=False)
+    with closing(book):
+        for sheet in book.worksheets:
+            if sheet.sheet_state != "visible":
+                continue
+            sheet.reset_dimensions()  # some writers understate them, which would drop rows
+            for number, row in enumerate(sheet.values, 1):
+                if any(cells := [_cell_text(value) for value in row]):
+                    yield json.dumps([sheet.title, number, cells])
+
+
+def _cell_text(value: Any) -> str:
+    if isinstance(value, bool):
+        return json.dumps(value)
+    if isinstance(value, float):
+        return f"{value:.15g}"  # Excel's precision
+    if isinstance(value, dt.datetime):
+        return str(value).removesuffix(" 00:00:00")
+    return "" if value is None else re.sub(r"(\r|_x000D_)\n?", "\n", str(value))
+
+
+ROW_READERS: Final[dict[str, Callable[[BinaryIO, str, str], Iterator[str]]]] = {
+    "parquet-rows": read_parquet_rows,
+    "xlsx-rows": read_xlsx_rows,
+}
