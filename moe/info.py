@@ -9,7 +9,6 @@ from murmura.moe.forecast import forecast
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.protocols.run.data import TextSpec
-from murmura.swarm.data.text import read_run_text
 from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions
 from murmura.swarm.units import Unit
 
@@ -36,9 +35,10 @@ def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
+    from murmura.swarm.corpus.opening import open_text, token_count  # loads numpy
+
     assert isinstance(run.data, TextSpec)
-    text = read_run_text(run.data, path=path)
-    return f"{len(text.data)} bytes, hash {text.sha256[:8]} as the run names it"
+    return f"{token_count(open_text(run, path=path))} bytes, hash {run.data.sha256[:8]} as the run names it"
 
 
 def waits_for(section: Mapping[str, Any]) -> str:

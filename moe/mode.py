@@ -40,12 +40,12 @@ from murmura.protocols.links import RELAYED_FACTOR
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.run import ByteTransformerSpec, TextSpec
+from murmura.protocols.run import ByteTransformerSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.corpus.opening import open_text
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.text import read_run_text
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
 from murmura.swarm.hosting.compute import ComputeThread, torch_threads
@@ -309,16 +309,20 @@ class MoeMode:
                 log.debug("a batch was given up: this part of the node is ending")
 
     async def _open_task(self, peer: ExpertPeer) -> MoeTask | None:
-        assert isinstance(self._run.data, TextSpec)
         try:
             text = await trio.to_thread.run_sync(
-                functools.partial(read_run_text, self._run.data, path=self._context.wishes.data)
+                functools.partial(
+                    open_text,
+                    self._run,
+                    path=self._context.wishes.data,
+                    kept_in=self._context.folder,
+                )
             )
         except DataError as error:
             self._data_problem = str(error)
             log.error("does not train: %s", error)
             return None
-        return MoeTask(self._run, text.data, peer.network, failed=self._step_failed)
+        return MoeTask(self._run, text, peer.network, failed=self._step_failed)
 
     async def _begin_from_start(self, learner: Learner, trunk: ComputeThread) -> bool:
         """Load the trunk of the checkpoint that the run begins from, if it does. Raises StartMisfitError."""
@@ -450,8 +454,7 @@ class MoeMode:
     def progress(self) -> Progress:
         learner = self._models.learner if self._models is not None else None
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
-        problems = (
-            self._data_problem,
+        divergence = (
             self._gossip.divergence.problem if self._gossip is not None else "",
             self._evaluation.problem if self._evaluation else "",
         )
@@ -468,7 +471,8 @@ class MoeMode:
             waiting_for=self._waiting_for(),
             resting=self._gossip is None
             and (not self._context.wishes.train or self._returning_s > 0),
-            problems=tuple(filter(None, problems)),
+            problems=tuple(filter(None, (self._data_problem, *divergence))),
+            diverged=any(divergence),
         )
 
     def _waiting_for(self) -> str | None:

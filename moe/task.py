@@ -15,6 +15,7 @@ from murmura.moe.model import build_remote, mixtures
 from murmura.moe.network import ExpertNetwork
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.corpus.opening import RunText
 from murmura.swarm.learner.sample import Sample
 from murmura.swarm.learner.task import Batch, TextTask
 
@@ -35,7 +36,7 @@ class MoeTask(TextTask):
     def __init__(
         self,
         run: RunSpec,
-        text: bytes,
+        text: RunText,
         network: ExpertNetwork,
         *,
         failed: Callable[[TooFewExpertsError], None] = lambda error: None,

@@ -85,6 +85,28 @@ def encode(value: Any) -> Any:
     return value
 
 
+def encode_for_peers(value: Any) -> Any:
+    """Encode nested dataclasses without the fields that two class variables name.
+
+    `ADDED` fields are omitted at their defaults, so that hashes stay the same and earlier releases
+    can decode the result. `LOCAL` fields describe one machine and are always omitted.
+    """
+    if not dataclasses.is_dataclass(value):
+        return encode(value)
+    added, local = getattr(value, "ADDED", ()), getattr(value, "LOCAL", ())
+    return {
+        item.name: encode_for_peers(getattr(value, item.name))
+        for item in dataclasses.fields(value)
+        if item.name not in local
+        and not (item.name in added and getattr(value, item.name) == default_of(item))
+    }
+
+
+def default_of(item: dataclasses.Field[Any]) -> Any:
+    """Return a field's default, or `dataclasses.MISSING`."""
+    return item.default if item.default_factory is dataclasses.MISSING else item.default_factory()
+
+
 @functools.cache
 def _field_names(shape: type) -> tuple[str, ...] | None:
     """Name the fields of a dataclass; None for any other type."""

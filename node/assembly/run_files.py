@@ -22,11 +22,11 @@ from murmura.protocols.run.files import (
     list_of,
     list_untrusted,
 )
+from murmura.swarm.corpus.source import write_prepared
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.text import read_run_text
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.huggingface.folder import files_in, small_files_among, weights_among
+from murmura.swarm.huggingface.folder import files_in, is_model_file
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.files import replacing, write_all
 
@@ -91,8 +91,7 @@ class RunFiles:
                 break
             except RemoteProtocolError:  # torn, or of another hand
                 await trio.Path(place).unlink()
-        names = [file.name for file in files]
-        if strange := set(names) - {*small_files_among(names), *weights_among(names)}:
+        if strange := [file.name for file in files if not is_model_file(file.name, model.files)]:
             await self._refuse(f"the run's model has a file {min(strange)}, which no model needs")
         if (size := sum(file.byte_count for file in files)) > self._left_bytes:
             await self._refuse(
@@ -172,7 +171,7 @@ class RunFiles:
 
     async def _give_model(self, model: HuggingFaceSpec) -> None:
         folder = Path(model.folder)
-        files = await trio.to_thread.run_sync(files_in, folder)
+        files = await trio.to_thread.run_sync(files_in, folder, model.files)
         if digest_of(files) != model.sha256:
             return
         await trio.to_thread.run_sync(_write_list, self._folder / _LIST, files)
@@ -184,7 +183,7 @@ class RunFiles:
         options = options_of(self._node.config)
         with replacing(path) as raw:
             file = io.BufferedWriter(cast("io.RawIOBase", raw))
-            read_run_text(
+            write_prepared(
                 data, path=options.data, memory_max_bytes=options.memory_max_bytes, into=file
             )
             file.flush()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
+import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -43,6 +44,14 @@ def json_option(function: F) -> F:
     )(function)
 
 
+class FiniteRange(click.FloatRange):
+    """A range that also rejects NaN."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        number = super().convert(value, param, ctx)
+        return self.fail("must be a number", param, ctx) if math.isnan(number) else number
+
+
 def text_options(function: F) -> F:
     """Add --encoding and --column, which control how text files are read."""
     encoding = click.option(
@@ -52,7 +61,7 @@ def text_options(function: F) -> F:
         "--column",
         default="",
         metavar="NAME",
-        help="Column that holds the text in CSV, JSONL and Parquet files. [default: text]",
+        help="Column of a table to read as plain text.",
     )
     return encoding(column(function))
 

@@ -195,14 +195,11 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     Whether a node trains shows whether a guessed hash was right, so a run could ask for any file of its nodes.
     """
     pattern = getattr(spec.data, "pattern", None)
-    if (
-        pattern is None
-        or node_options.data
-        or not node_options.train
-        or node_options.data_folders is None
-    ):
+    if pattern is None or node_options.data or not node_options.train:
         return None
-    if is_within(pattern, node_options.data_folders):
+    if not pattern:
+        return "this run names no location for its data; pass it with `murmura run --data PATH`"
+    if node_options.data_folders is None or is_within(pattern, node_options.data_folders):
         return None
     return (
         f"this run wants to read {pattern!a}, which nobody here has allowed; start this node with `murmura run --data PATH` if you"

@@ -40,7 +40,7 @@ class LastRun:
     join: Annotated[str, Size(0, 4096)] = ""
     bootstrap: Annotated[tuple[Multiaddr, ...], Size(0, 32)] = ()
     data: Annotated[str, Size(0, 4096)] = ""
-    """The absolute location of the run's data, unless the run itself names it."""
+    """The absolute location of the run's data."""
     data_folders: tuple[str, ...] = ()
 
 
@@ -92,10 +92,7 @@ def last_run_of(paths: Paths) -> RunID | None:
 
 def _data(config: NodeConfig) -> str:
     """Return where the data is, in a form that holds in any working directory."""
-    if place := data_place(config):
-        return _absolute(place)
-    pattern = written_pattern(config)
-    return "" if _absolute(pattern) == pattern else _absolute(pattern)
+    return _absolute(data_place(config) or written_pattern(config))
 
 
 def _absolute(file: str) -> str:

@@ -98,7 +98,7 @@ def _hash_line(table: dict[str, Any], folder: Path | None) -> str:
     usual = "`murmura config data PATH` prints it"
     kind = table.get("kind")
     pattern = table.get("pattern")
-    if kind == "chats":
+    if kind in ("chats", "examples"):
         return "`murmura new PATH --model MODEL` writes the whole table"
     if kind not in (None, "text", "documents") or not isinstance(pattern, str):
         return usual

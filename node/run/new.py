@@ -6,6 +6,7 @@ the length of the text and the cores alone, so that the same command gives the s
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -24,7 +25,9 @@ READ_PER_NUMBER: Final = 10
 large models are given (arXiv:2203.15556)."""
 STEPS_MIN: Final = 300
 BATCH: Final = 16
-_CONTEXT: Final = 128
+CONTEXT: Final = 128
+_EVALUATED_MIN: Final = 16
+_ESCAPES: Final = {"\n": "\\n", '"': '\\"', "\\": "\\\\"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +54,7 @@ SIZES: Final = (
 
 def steps_for(size: Size, text_bytes: int, cores: int) -> int:
     """Return how many steps the text and the time are good for."""
-    tokens = BATCH * _CONTEXT
+    tokens = BATCH * CONTEXT
     in_time = HOURS * 3600 * cores * FLOPS_PER_CORE / (6 * size.parameters * tokens)
     return int(min(PASSES * text_bytes / tokens, in_time))
 
@@ -62,14 +65,22 @@ def size_for(text_bytes: int, cores: int) -> Size:
         size
         for size in SIZES
         if size.parameters <= text_bytes
-        and steps_for(size, text_bytes, cores) * BATCH * _CONTEXT
+        and steps_for(size, text_bytes, cores) * BATCH * CONTEXT
         >= READ_PER_NUMBER * size.parameters
     ]
     return fitting[-1] if fitting else SIZES[0]
 
 
 def new_run(
-    name: str, data: Mapping[str, Any], comments: Sequence[str], *, text_bytes: int, cores: int
+    name: str,
+    data: Mapping[str, Any],
+    comments: Sequence[str],
+    *,
+    text_bytes: int,
+    cores: int,
+    context: int = CONTEXT,
+    validation_sequences: int = BATCH,
+    passes: float = 0.0,
 ) -> str:
     """Return the text of a run file.
 
@@ -79,19 +90,21 @@ def new_run(
       text_bytes: how much of it there is.
     """
     size = size_for(text_bytes, cores)
-    steps = max(STEPS_MIN, round(steps_for(size, text_bytes, cores), -2))
+    steps = max(STEPS_MIN, round(steps_for(size, text_bytes, cores) * CONTEXT // context, -2))
+    if passes:
+        steps = math.ceil(passes * (text_bytes // context) / BATCH)
     return f"""\
 {head_of(name, data, comments)}
 [model]               # {size.parameters / 1e6:.1f} million parameters
 layers = {size.layers}
 width = {size.width}
 heads = {size.heads}
-context = {_CONTEXT}         # sequence length in bytes
+context = {context}         # sequence length in bytes
 
 [training]
 batch = {BATCH}            # sequences per step on each node
 steps = {steps}          # more nodes train on more data in the same number of steps
-evaluate_every = {max(10, steps // 40)}   # steps between evaluations of the validation loss
+{evaluation_keys(max(10, steps // 40), BATCH, validation_sequences)}
 
 [optimizer]
 lr = {0.003 if size.width <= 128 else 0.001}
@@ -101,6 +114,17 @@ warmup_steps = {min(100, steps // 10)}
 local_steps = 30      # steps between averaging rounds
 codec = "e3m0"        # 4-bit quantization: {size.parameters / 2e6:.1f} MB per averaging round
 """
+
+
+def evaluation_keys(every: int, batch: int, available: int) -> str:
+    """Return the keys of an evaluation that costs about a tenth of the training between two."""
+    if not available:
+        return "evaluate_every = 0    # there is no validation data"
+    samples = min(available, max(_EVALUATED_MIN, every * batch // 4))
+    return (
+        f"evaluate_every = {every}   # steps between evaluations of the validation loss\n"
+        f"evaluation_samples = {samples}   # of {available:,} validation sequences"
+    )
 
 
 _MODES: Final = {
@@ -113,21 +137,24 @@ def head_of(
     name: str, data: Mapping[str, Any], comments: Sequence[str], *, mode: str = "collective"
 ) -> str:
     """Return what such a file begins with: name, mode and `[data]`."""
-    tables = {key: value for key, value in data.items() if isinstance(value, dict)}
-    table = _lines({key: value for key, value in data.items() if key not in tables})
-    table += "".join(f"\n[data.{key}]\n{_lines(value)}" for key, value in tables.items())
     above = "".join(f"# {line}\n" for line in comments)
     return f"""\
 # Settings shared by all peers; their hash is the run ID. See `murmura help run-file` for the keys.
 name = {toml(name)}
 mode = {toml(mode)}   # {_MODES[mode]}
 
-{above}[data]
-{table}"""
+{above}{_table("data", data)}"""
 
 
-def _lines(table: Mapping[str, Any]) -> str:
-    return "".join(f"{key} = {toml(value)}\n" for key, value in table.items())
+def _table(name: str, table: Mapping[str, Any]) -> str:
+    text, nested = f"[{name}]\n", ""
+    for key, value in table.items():
+        written = key if re.fullmatch(r"[\w-]+", key, re.ASCII) else toml(key)
+        if isinstance(value, dict):
+            nested += "\n" + _table(f"{name}.{written}", value)
+        else:
+            text += f"{written} = {toml(value)}\n"
+    return text + nested
 
 
 def name_of(place: str) -> str:
@@ -144,5 +171,5 @@ def toml(value: Any) -> str:
         return "[" + ", ".join(toml(item) for item in value) + "]"
     if not isinstance(value, str):
         return str(value)
-    plain = (c if c.isprintable() and c not in '"\\' else f"\\U{ord(c):08X}" for c in value)
-    return f'"{"".join(plain)}"'.replace("\\U0000000A", "\\n")
+    plain = (_ESCAPES.get(c, c if c.isprintable() else f"\\U{ord(c):08X}") for c in value)
+    return f'"{"".join(plain)}"'

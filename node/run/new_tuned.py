@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from murmura.node.run.new import FLOPS_PER_CORE, HOURS, PASSES, head_of, toml
+from murmura.node.run.new import FLOPS_PER_CORE, HOURS, PASSES, evaluation_keys, head_of, toml
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.shown import duration
 
@@ -23,9 +24,13 @@ def new_tuned_run(
     model: HuggingFaceSpec,
     *,
     has_weights: bool,
-    text_bytes: int,
+    text_bytes: int = 0,
     cores: int,
     stages: int = 0,
+    sequences: int = 0,
+    tokens: int = 0,
+    validation_sequences: int = 2 * BATCH,
+    passes: float = 0.0,
 ) -> str:
     """Return the text of a run file.
 
@@ -33,13 +38,19 @@ def new_tuned_run(
       data, comments, text_bytes, cores: as for `node.run.new.new_run`.
       has_weights: the model goes on learning; else it begins anew.
       stages: of a pipeline; 0: each machine has the whole model.
+      sequences, tokens: of the training data; 0 estimates them from `text_bytes`.
+      passes: over the training data; 0 chooses the length.
     """
-    per_step = BATCH * model.context
-    passes = TUNING_PASSES if has_weights else PASSES
+    tokens = tokens or max(1, text_bytes // _BYTES_PER_TOKEN)
+    sequences = sequences or max(BATCH, tokens // model.context)
+    batch = min(BATCH, sequences)
+    per_step = batch * tokens / sequences
     # Frozen weights have no gradient, which saves a third of the work.
     work = (4 + 2 * model.trained_share) * model.parameters
     in_time = HOURS * 3600 * cores * FLOPS_PER_CORE / work
-    steps = max(STEPS_MIN, int(min(passes * text_bytes / _BYTES_PER_TOKEN, in_time) / per_step))
+    steps = math.ceil((passes or (TUNING_PASSES if has_weights else PASSES)) * sequences / batch)
+    if not passes:
+        steps = max(STEPS_MIN, min(steps, int(in_time / per_step)))
     takes_s = steps * per_step / in_time * HOURS * 3600
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     mode = "pipeline" if stages else "collective"
@@ -49,24 +60,26 @@ def new_tuned_run(
 kind = "huggingface"
 folder = {toml(model.folder)}   # local path; does not affect the run ID
 sha256 = {toml(model.sha256)}   # hash of the config, tokenizer and weights
+files = {model.files}             # version of the list of hashed files
 parameters = {model.parameters}
 layers = {model.layers}
 width = {model.width}
 vocabulary = {model.vocabulary}
 tied = {toml(model.tied)}          # {"input and output embeddings share weights" if model.tied else "input and output embeddings are separate"}
-context = {model.context}         # sequence length in tokens
+context = {model.context}         # longest sequence in tokens
 {_adapters(model)}
 [training]
-batch = {BATCH}             # sequences per step{"" if stages else " on each node"}
+batch = {batch}             # sequences per step{"" if stages else " on each node"}
 steps = {steps}           # about {duration(takes_s)} on this machine; more nodes {"finish sooner" if stages else "train on more data in the same number of steps"}
-evaluate_every = {max(10, steps // 20)}   # steps between evaluations of the validation loss
+{evaluation_keys(max(10, steps // 20), batch, validation_sequences)}
 
 [optimizer]
 lr = {1e-3 if model.lora or not has_weights else 1e-4}
+lr_min = 0.0
 weight_decay = {0.01 if has_weights else 0.1}
 warmup_steps = {min(100, steps // 10)}
 
-{_pipeline(stages) if stages else _collective(model)}"""
+{_pipeline(stages, batch) if stages else _collective(model)}"""
 
 
 def _adapters(model: HuggingFaceSpec) -> str:
@@ -83,16 +96,18 @@ targets = {toml(model.lora.targets)}
 def _collective(model: HuggingFaceSpec) -> str:
     return f"""\
 [collective]
-local_steps = 30      # steps between averaging rounds
+local_steps = 10      # steps between averaging rounds
+outer_rate = 1.0      # plain averaging, so that one node alone trains as AdamW does
+outer_momentum = 0.0
 codec = "e3m0"        # 4-bit quantization: {model.parameters * model.trained_share / 2e6:,.1f} MB per averaging round
 """
 
 
-def _pipeline(stages: int) -> str:
+def _pipeline(stages: int, batch: int) -> str:
     return f"""\
 [pipeline]
 stages = {stages}            # minimum number of nodes; more nodes increase throughput
-microbatches = {BATCH}      # microbatches per step
+microbatches = {batch}      # microbatches per step
 direct = true         # stages exchange activations directly instead of through one node
 rebalance_s = 300     # how often nodes may move to the slowest stage, in seconds
 # activations = "int8"  # reduces activation traffic to a quarter; "bfloat16" halves it

@@ -7,7 +7,7 @@ with them are listed at each message; their shapes follow from the run, so a wro
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, TypeVar
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
@@ -35,6 +35,8 @@ class WorkCall:
     | evaluate | input, targets | none |
     """
 
+    ADDED: ClassVar[tuple[str, ...]] = ("length",)
+
     op: Literal["work"] = "work"
     kind: Literal["forward", "backward", "loss", "evaluate"]
     step: Natural
@@ -45,6 +47,8 @@ class WorkCall:
     attempt: Natural
     grant: Grant | None = None
     """With `count`: by which lease. With a forward: then its activations are kept for the backward, if there is room."""
+    length: Natural = 0
+    """Tokens per sequence, in runs where that varies; 0 is `model.context`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -106,7 +106,7 @@ class ExamplesSpec(DocumentsSpec):
     """Where the files are on this machine. Not hashed, and never sent."""
     bytes_max: Annotated[int, Range(1, 1 << 40)] = 1 << 40
     """Limit on a download of the examples from peers. Data is never truncated to it."""
-    held_out: HeldOut = 0.05
+    held_out: Annotated[float, Range(0.0, 0.5)] = 0.05
     """Share of the examples that is sampled for validation, unless the dataset has such a split."""
     column: _Column = ""
     """Read this column of every table as plain text. Empty: recognize the columns."""

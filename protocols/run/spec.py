@@ -12,7 +12,7 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
-from murmura.protocols.run.data import ChatsSpec, DataSpec
+from murmura.protocols.run.data import ChatsSpec, DataSpec, ExamplesSpec
 from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
@@ -24,7 +24,7 @@ from murmura.protocols.schema import (
     SchemaError,
     Size,
     decode,
-    encode,
+    encode_for_peers,
     key_text,
     unknown_key,
 )
@@ -99,6 +99,11 @@ class RunSpec(_Common):
             )
 
     @property
+    def has_examples(self) -> bool:
+        """Rows of a batch are whole examples of varying length, not windows of one token stream."""
+        return isinstance(self.data, ExamplesSpec) and isinstance(self.model, HuggingFaceSpec)
+
+    @property
     def first_step(self) -> int:
         """What the run begins at: 0, or the step of the checkpoint that it goes on from."""
         return self.start.step if self.start is not None else 0
@@ -118,34 +123,13 @@ class RunSpec(_Common):
 
         Tables of other modes are absent, so that a new mode changes no run id.
         """
-        plain = _hashed_form(self)
+        plain = encode_for_peers(self)
         plain[self.mode] = plain.pop("table")
         if self.start is None:
             del plain["start"]
         if self.security == SecuritySpec():
             del plain["security"]
         return bytes(msgpack.packb(plain))
-
-
-def _hashed_form(value: Any) -> Any:
-    """Encode a table and those within it, without the keys that must not affect the run ID.
-
-    A table lists them in two class variables. `ADDED` keys are omitted at their defaults, so that
-    runs from before the key keep their IDs. `LOCAL` keys describe one machine and are always omitted.
-    """
-    if not dataclasses.is_dataclass(value):
-        return encode(value)
-    added, local = getattr(value, "ADDED", ()), getattr(value, "LOCAL", ())
-    return {
-        item.name: _hashed_form(getattr(value, item.name))
-        for item in dataclasses.fields(value)
-        if item.name not in local
-        and not (item.name in added and getattr(value, item.name) == _default_of(item))
-    }
-
-
-def _default_of(item: dataclasses.Field[Any]) -> Any:
-    return item.default if item.default_factory is dataclasses.MISSING else item.default_factory()
 
 
 def common_fields() -> tuple[str, ...]:

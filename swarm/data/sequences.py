@@ -16,11 +16,15 @@ import hashlib
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.data.errors import DataError
 
+PADDING: Final = -1
+"""In the inputs of a batch of examples."""
+IGNORED: Final = -100
+"""In its targets."""
 _COUNTER: Final = struct.Struct("<QQQ")
 _NEGATIVE: Final = struct.Struct("<f")
 
@@ -34,6 +38,13 @@ class TokenBatch:
     inputs: bytearray
     targets: bytearray
     """The token that follows each input token."""
+
+
+class Sampler(Protocol):
+    """Microbatches as a pure function of the run. Steps and indices count from 0."""
+
+    def training_batch(self, step: int, index: int) -> TokenBatch: ...
+    def held_out_batch(self, index: int) -> TokenBatch: ...
 
 
 class Dataset:

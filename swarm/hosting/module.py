@@ -90,6 +90,11 @@ class HostedModule:
         self._gradient.zero_()
         self.counted = 0
 
+    def accumulate(self, gradients: Sequence[Tensor]) -> None:
+        """Add gradients, in the order of `weights`, to the sum without checking them."""
+        for piece, gradient in zip(self.layout.pieces, gradients, strict=True):
+            self._gradient[piece.start : piece.end].view(piece.shape).add_(gradient)
+
     def differentiate(
         self, y: Tensor, grad_y: Tensor, inputs: Sequence[Tensor], *, count: int
     ) -> tuple[Tensor, ...]:
@@ -109,8 +114,7 @@ class HostedModule:
         if count:
             own = gradients[: len(self.weights)]
             _require_summable(own)
-            for piece, gradient in zip(self.layout.pieces, own, strict=True):
-                self._gradient[piece.start : piece.end] += gradient.reshape(-1)
+            self.accumulate(own)
             self.counted += count
         return passed_on
 

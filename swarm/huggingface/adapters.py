@@ -6,6 +6,7 @@ They are kept as `peft` keeps them, so that others read them: a folder with `ada
 from __future__ import annotations
 
 import json
+import re
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -20,6 +21,7 @@ from torch import Tensor, nn
 from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.causal_lm import untie
 from murmura.swarm.huggingface.folder import read_json
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
 from murmura.swarm.huggingface.offline import offline
@@ -34,6 +36,7 @@ ADAPTER_WEIGHTS: Final = "adapter_model.safetensors"
 _NAME: Final = "default"
 _PREFIX: Final = "base_model.model."
 """Of the names in such a file, before those that the model itself has."""
+_MATRIX: Final = re.compile(r"\.lora_(embedding_)?[AB]\b")
 _SEED: Final = 0
 """Adapters begin alike on all peers, also where these have seeds of their own: products of two that did not would have no mean."""
 _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
@@ -54,9 +57,13 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
     """
     from peft import inject_adapter_in_model
 
+    config = _config(lora)
+    # A pipeline stage has placeholders for the layers of other stages.
+    absent = [name for name, module in network.named_modules() if isinstance(module, nn.Identity)]
+    config.exclude_modules = [name for name in absent if name.endswith(lora.targets)] or None
     try:
-        with _turned_matrices():
-            inject_adapter_in_model(_config(lora), network, adapter_name=_NAME)
+        with _expected_warnings():
+            inject_adapter_in_model(config, network, adapter_name=_NAME)
     except ValueError as error:
         raise DataError(f"model.lora.targets: {str(error)[:200]}") from error
     for name, parameter in network.named_parameters():
@@ -65,10 +72,12 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
         if ".lora_A." in name:
             deviation = (3.0 * parameter.shape[1]) ** -0.5  # as peft draws them
             fill_uniform(parameter, name=name, deviation=deviation, seed=_SEED)
-        elif ".lora_B." in name:
+        elif ".lora_embedding_B." in name:
+            fill_uniform(parameter, name=name, deviation=1.0, seed=_SEED)
+        elif ".lora_B." in name or ".lora_embedding_A." in name:
             nn.init.zeros_(parameter)
         else:
-            raise DataError(f"model.lora.targets: {name} is not of a linear layer")
+            raise DataError(f"model.lora.targets: {name} is not of a linear layer or an embedding")
     return network
 
 
@@ -90,10 +99,15 @@ def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -
     """Add what adapters have learned to the weights of their model, and return that, as it was built."""
     from peft.tuners.lora import LoraModel
 
-    with _turned_matrices():
+    model: Any = network
+    ends = (model.get_input_embeddings(), model.get_output_embeddings())
+    prefixes = tuple(f"{name}." for name, module in model.named_modules() if module in ends)
+    if any(name.startswith(prefixes) for name in adapters):
+        untie(network)  # or the adapter of one end would change the other as well
+    with _expected_warnings():
         tuner = LoraModel(network, _config(lora), _NAME)
-    _load(network, adapters)
-    return cast("nn.Module", tuner.merge_and_unload())
+        _load(network, adapters)
+        return cast("nn.Module", tuner.merge_and_unload())
 
 
 @offline()
@@ -111,9 +125,8 @@ def save_adapters(path: Path, source: Path, lora: LoraSpec, adapters: Mapping[st
     }
     with replacing(path / ADAPTER_CONFIG) as file:
         write_all(file, json.dumps(config, indent=2, sort_keys=True, default=list).encode() + b"\n")
-    ending = f".{_NAME}.weight"
     tensors = {
-        f"{_PREFIX}{name.removesuffix(ending)}.weight": tensor.contiguous()
+        _PREFIX + name.replace(f".{_NAME}", ""): tensor.contiguous()
         for name, tensor in adapters.items()
     }
     save_file(tensors, path / ADAPTER_WEIGHTS, {"format": "pt"})
@@ -137,7 +150,7 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
             f" or write its folder into {ADAPTER_CONFIG}, or use `murmura export PATH --merged`"
         )
     adapters = {
-        f"{name.removeprefix(_PREFIX).removesuffix('.weight')}.{_NAME}.weight": tensor
+        _MATRIX.sub(rf"\g<0>.{_NAME}", name.removeprefix(_PREFIX)): tensor
         for name, tensor in tensors.items()
     }
     return base, lora, adapters
@@ -154,10 +167,10 @@ def _load(network: nn.Module, adapters: Mapping[str, Tensor]) -> None:
 
 
 @contextmanager
-def _turned_matrices() -> Iterator[None]:
-    """`peft` finds out by itself that GPT-2 keeps its matrices the other way round, and need not say so."""
+def _expected_warnings() -> Iterator[None]:
+    """Silence `peft` about GPT-2's transposed matrices and about tied embeddings; both are handled."""
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "fan_in_fan_out")
+        warnings.filterwarnings("ignore", "fan_in_fan_out|.*tie_word_embeddings")
         yield
 
 

@@ -14,7 +14,7 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.config import config_error, open_config
 from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.folder import weights_among
+from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
@@ -78,24 +78,25 @@ def _share_of_answers(targets: Tensor) -> Tensor:
 
 
 @offline()
-def build_whole(folder: Path, *, seed: int, tied: bool | None = None) -> CausalLm:
+def build_whole(folder: Path, *, seed: int, tied: bool | None = None, files: int = 2) -> CausalLm:
     """Build the model of a folder in float32, on the CPU. Without weights there, they depend on the seed alone. Raises DataError.
 
     Args:
       tied: whether embedding and output are to be one matrix; None: as the folder has it.
+      files: the run's `model.files`.
     """
     config = open_config(folder, tied=tied)
-    weights = weights_among([path.name for path in folder.iterdir()])
+    weights = weight_files(folder, files)
     if not weights:
         return _from_seed(config, seed)
     count_parameters(config)  # reports a bad config before the weights are read
-    network = _with_weights(open_config(folder), [folder / name for name in weights])
+    network = _with_weights(open_config(folder), weights)
     if not config.tie_word_embeddings:
-        _untie(cast("Any", network))
+        untie(network)
     return CausalLm(network)
 
 
-def _untie(network: Any) -> None:
+def untie(network: Any) -> None:
     """Give the output a matrix of its own, which begins as the embedding's."""
     output = network.get_output_embeddings()
     if output.weight is network.get_input_embeddings().weight:

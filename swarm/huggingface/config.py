@@ -93,7 +93,12 @@ def check_spec(config: PreTrainedConfig, spec: HuggingFaceSpec) -> None:
 
 
 def counts_of(config: PreTrainedConfig) -> dict[str, int]:
-    """Return the sizes that a run names, whatever the architecture calls them."""
+    """Return the sizes that a run names, whatever the architecture calls them. Raises DataError."""
+    if not all(hasattr(config, key) for key in ("num_hidden_layers", "hidden_size", "vocab_size")):
+        raise DataError(
+            f"a model of type {config.model_type!r} is multimodal or has several parts: save its text"
+            " model alone with save_pretrained, or choose a text-only model"
+        )
     return {
         "layers": int(config.num_hidden_layers),
         "width": int(config.hidden_size),

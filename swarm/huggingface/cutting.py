@@ -19,7 +19,7 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, bare, build_whole
 from murmura.swarm.huggingface.config import open_config
-from murmura.swarm.huggingface.folder import weights_among
+from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.cut import Cut, cut_of
 
@@ -35,7 +35,7 @@ _TOLERANCE: Final = 1e-4
 """Of the largest number. Equal cuts differ by rounding alone, in which order products are summed."""
 
 
-class _Nothing(nn.Module):
+class _Nothing(nn.Identity):
     """Adds nothing to activations, in place of an embedding."""
 
     def forward(self, positions: Tensor) -> Tensor:
@@ -78,20 +78,20 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
 
 
 @offline()
-def build_cut(folder: Path, cut: Cut, *, seed: int) -> CausalLm:
+def build_cut(folder: Path, cut: Cut, *, seed: int, files: int = 2) -> CausalLm:
     """Build one stage of a folder's model, with its own weights alone where that can be. Raises DataError."""
     from accelerate import init_empty_weights
 
     check_cut(folder)
     config = open_config(folder, tied=False)
-    weights = weights_among([path.name for path in folder.iterdir()])
+    weights = weight_files(folder, files)
     if weights:
         with init_empty_weights(include_buffers=False):
             stage = cut_network(bare(config), cut)
-        if _fill(stage, [folder / name for name in weights], output_of(config)):
+        if _fill(stage, weights, output_of(config)):
             return stage.train()
     # Drawn weights, or files whose tensors the library puts together in another way: the whole, for a moment.
-    return cut_network(build_whole(folder, seed=seed, tied=False).network, cut).train()
+    return cut_network(build_whole(folder, seed=seed, tied=False, files=files).network, cut).train()
 
 
 def output_of(config: PreTrainedConfig) -> tuple[str, str]:

@@ -14,16 +14,16 @@ _ROPE_KEYS: Final = {"rope_theta": "rope_theta", "partial_rotary_factor": "parti
 _NEOX_ROPE_KEYS: Final = {"rope_theta": "rotary_emb_base", "partial_rotary_factor": "rotary_pct"}
 
 
-def export_config(source: Path, network: Any) -> dict[str, Any]:
-    """Return the source's allowed keys in their original form, updated for the exported float32 network."""
+def export_config(source: Path, network: Any, dtype: str = "float32") -> dict[str, Any]:
+    """Return the source's allowed keys in their original form, updated for the exported network."""
     data, config = read_config(source), network.config
     if "text_config" in data and "text_config" not in config.sub_configs:
         # Only the text part of a multimodal model was built.
         data = (data["text_config"] or {}) | {"model_type": config.model_type}
     data |= {
         "architectures": [type(network).__name__],
-        "dtype": "float32",
-        "torch_dtype": "float32",
+        "dtype": dtype,
+        "torch_dtype": dtype,
     }
     data["tie_word_embeddings"] = bool(config.tie_word_embeddings)
     for key in data:

@@ -17,20 +17,30 @@ from murmura.protocols.run.files import NamedFile, digest_of
 from murmura.swarm.data.errors import DataError
 
 CONFIG: Final = "config.json"
+GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"
 GGUF_SUFFIX: Final = ".gguf"
 _SMALL: Final = (
-    *(CONFIG, TOKENIZER, "generation_config.json", "tokenizer_config.json"),
+    *(CONFIG, TOKENIZER, GENERATION_CONFIG, "tokenizer_config.json"),
     *("special_tokens_map.json", "chat_template.jinja"),
 )
 _WEIGHTS: Final = re.compile(r"model(-\d{5}-of-\d{5})?\.safetensors")
 FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", "model.safetensors.index.json")
 """All that is ever read of a folder, as patterns."""
+TOKENIZER_EXTRAS: Final = (
+    *("tokenizer.model", "tokenizer.model.v3", "spiece.model", "sentencepiece.bpe.model"),
+    *("tekken.json", "vocab.json", "vocab.txt", "merges.txt", "added_tokens.json"),
+)
+"""Never parsed here, but copied to exports for converters. Hashed from version 2 of the list."""
+_SINGLE: Final = "model.safetensors"
+_INDEX: Final = "model.safetensors.index.json"
+_SHARD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}\.safetensors")
+_OTHER_WEIGHTS: Final = ("*.safetensors", "*.index.json", "*.gguf", "*.onnx", "*.npz", "*/*.pth")
 _CODE: Final = ("*.bin", "*.pt", "*.pth", "*.ckpt", "*.h5", "*.msgpack")
 """Weights in forms that are not read."""
 _CONFIG_BYTES_MAX: Final = 1 << 20
-_TOKENIZER_CONFIG_BYTES_MAX: Final = 16 << 20
-"""Some tokenizers list thousands of added tokens there."""
+_LIST_BYTES_MAX: Final = 16 << 20
+"""For files that list thousands of added tokens or tensors."""
 _READ_BYTES: Final = 1 << 20
 
 
@@ -39,24 +49,32 @@ def folder_of(place: Path) -> Path:
     return place.with_suffix("") if place.suffix == GGUF_SUFFIX else place
 
 
-def files_in(folder: Path) -> tuple[NamedFile, ...]:
-    """Hash the files of a model folder that belong to a run: about 1 s per GB. Raises DataError."""
+def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
+    """Hash the files of a model folder that belong to a run: about 1 s per GB. Raises DataError.
+
+    Args:
+      version: the run's `model.files`.
+    """
     if not folder.is_dir():
         raise DataError(f"there is no model folder {folder}: name one that `save_pretrained` wrote")
     try:
-        names = sorted(
-            path.name
-            for path in folder.iterdir()
-            if path.is_file() and (path.name in _SMALL or _WEIGHTS.fullmatch(path.name))
-        )
+        weights = [path.name for path in weight_files(folder, version)]
+        small = _SMALL if version == 1 else (*_SMALL, *TOKENIZER_EXTRAS, _INDEX)
+        names = [*weights, *(name for name in small if (folder / name).is_file())]
         if lacking := [name for name in (CONFIG, TOKENIZER) if name not in names]:
             raise DataError(f"{folder} has no {lacking[0]}: save model and tokenizer there first")
-        if not weights_among(names) and any(any(folder.glob(kind)) for kind in _CODE):
+        if not weights and any(any(folder.glob(kind)) for kind in _CODE):
             raise DataError(
                 f"the weights in {folder} are in a form that can hold code: load them with transformers, and write them"
                 " with save_pretrained"
             )
-        return tuple(_hashed(folder / name) for name in names)
+        others = (path for pattern in _OTHER_WEIGHTS for path in sorted(folder.glob(pattern)))
+        if version > 1 and not weights and (other := next(others, None)):
+            raise DataError(
+                f"{folder} has {other.name}, but neither {_SINGLE} nor {_INDEX}: load the model with"
+                " transformers, and write it with save_pretrained"
+            )
+        return tuple(_hashed(folder / name) for name in sorted(names))
     except OSError as error:
         raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
 
@@ -66,9 +84,33 @@ def weights_among(names: Sequence[str]) -> list[str]:
     return sorted(name for name in names if _WEIGHTS.fullmatch(name))
 
 
-def has_weights(folder: Path) -> bool:
+def weight_files(folder: Path, version: int = 2) -> list[Path]:
+    """Return the files that `transformers` would load; in version 1, every shard. Raises DataError."""
+    if version > 1 and (folder / _SINGLE).is_file():
+        return [folder / _SINGLE]
+    if version == 1 or not (folder / _INDEX).is_file():
+        names = weights_among([path.name for path in folder.iterdir() if path.is_file()])
+        return [folder / name for name in names]
+    shards = read_json(folder / _INDEX).get("weight_map")
+    if not isinstance(shards, dict):
+        raise DataError(f"{folder / _INDEX} has no weight_map")
+    names = sorted(set(map(str, shards.values())))
+    for name in names:
+        if not (_SHARD.fullmatch(name) and (folder / name).is_file()):
+            raise DataError(f"{folder / _INDEX} lists {name[:120]!a}, which is not a shard there")
+    return [folder / name for name in names]
+
+
+def has_weights(folder: Path, version: int = 2) -> bool:
     """Tell whether a model folder has weights, or only says how the model is built."""
-    return bool(weights_among([path.name for path in folder.iterdir()]))
+    return bool(weight_files(folder, version))
+
+
+def is_model_file(name: str, version: int) -> bool:
+    """Tell whether a run's list of model files may contain this name."""
+    if version == 1:
+        return name in _SMALL or bool(_WEIGHTS.fullmatch(name))
+    return name in (*_SMALL, *TOKENIZER_EXTRAS, _INDEX) or bool(_SHARD.fullmatch(name))
 
 
 def small_files_among(names: Sequence[str]) -> list[str]:
@@ -76,9 +118,9 @@ def small_files_among(names: Sequence[str]) -> list[str]:
     return sorted(set(names) & set(_SMALL))
 
 
-def check_files(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
+def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile, ...]:
     """Return the files of a folder if they are those that a run names. Raises DataError."""
-    files = files_in(folder)
+    files = files_in(folder, version)
     found = digest_of(files)
     if found != sha256:
         raise DataError(
@@ -90,9 +132,7 @@ def check_files(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
 
 def read_json(path: Path) -> dict[str, Any]:
     """Read a small file of settings. Raises DataError."""
-    limit = (
-        _TOKENIZER_CONFIG_BYTES_MAX if path.name == "tokenizer_config.json" else _CONFIG_BYTES_MAX
-    )
+    limit = _LIST_BYTES_MAX if path.name in ("tokenizer_config.json", _INDEX) else _CONFIG_BYTES_MAX
     try:
         if path.stat().st_size > limit:
             raise DataError(f"{path} is larger than any config")
@@ -108,13 +148,18 @@ def read_json(path: Path) -> dict[str, Any]:
 
 def end_of_text(folder: Path) -> int | None:
     """Return the token behind each text, as the model knows it; None when it has none."""
-    for name in ("generation_config.json", CONFIG):
+    return next(iter(end_tokens(folder)), None)
+
+
+def end_tokens(folder: Path) -> tuple[int, ...]:
+    """Return all tokens at which the model stops generating."""
+    for name in (GENERATION_CONFIG, CONFIG):
         if (folder / name).is_file():
-            token = read_json(folder / name).get("eos_token_id")
-            token = token[0] if isinstance(token, list) and token else token
-            if isinstance(token, int) and not isinstance(token, bool) and token >= 0:
-                return token
-    return None
+            value = read_json(folder / name).get("eos_token_id")
+            listed = value if isinstance(value, list) else [value]
+            if tokens := tuple(token for token in listed if type(token) is int and token >= 0):
+                return tokens
+    return ()
 
 
 def _hashed(path: Path) -> NamedFile:

@@ -8,7 +8,7 @@ from typing import Final
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.extra import needs_extra
-from murmura.swarm.huggingface.folder import FILES, GGUF_SUFFIX
+from murmura.swarm.huggingface.folder import FILES, GGUF_SUFFIX, TOKENIZER_EXTRAS
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 
@@ -31,8 +31,14 @@ def download(name: str) -> Path:
     from huggingface_hub import snapshot_download
 
     try:
-        return Path(snapshot_download(name, allow_patterns=list(FILES)))
+        return Path(
+            snapshot_download(
+                name, allow_patterns=[*FILES, *TOKENIZER_EXTRAS, "model*.safetensors"]
+            )
+        )
     except Exception as error:  # of several libraries, and of the network
+        if cached := find_fetched(name):  # it may lack the optional files
+            return cached
         said = (str(error).strip() or type(error).__name__).splitlines()[0]
         raise DataError(
             f"there is no folder {name} here, and the Hugging Face hub does not give a model of that name: {said[:300]}"

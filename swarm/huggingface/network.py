@@ -25,12 +25,12 @@ __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count
 def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     """Build a stage of the model that a run names, from the folder where this machine has it. Raises DataError."""
     folder = Path(spec.folder)
-    if spec.lora is not None and not has_weights(folder):
+    if spec.lora is not None and not has_weights(folder, spec.files):
         raise DataError(f"{folder} has no weights, and adapters alone make no model")
     if cut.is_first and cut.is_last:
-        module = build_whole(folder, seed=seed, tied=spec.tied)
+        module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files)
     else:
-        module = build_cut(folder, cut, seed=seed)
+        module = build_cut(folder, cut, seed=seed, files=spec.files)
     if spec.lora is not None:
         add_adapters(module.network, spec.lora)
     return module

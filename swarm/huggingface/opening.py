@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 import torch
 
@@ -13,7 +13,8 @@ from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.huggingface.config import check_spec, counts_of, open_config
-from murmura.swarm.huggingface.folder import check_files, files_in, weights_among
+from murmura.swarm.huggingface.folder import check_files, files_in, has_weights
+from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.network import bare, count_parameters
 from murmura.swarm.huggingface.tokens import run_tokens
 
@@ -24,22 +25,30 @@ _CONTEXT: Final = 256
 
 
 def describe(
-    folder: Path, *, tied: bool | None = None, rank: int = 0
+    folder: Path, *, tied: bool | None = None, rank: int = 0, files: Literal[1, 2] = 1
 ) -> tuple[HuggingFaceSpec, bool]:
     """Return what a run says of a model folder, and whether it has weights. Raises DataError.
 
     Args:
       tied: False for a pipeline, whose first and last stage have a matrix each; None: as the folder has it.
       rank: of adapters that are to be trained; 0: all of the model is.
+      files: the run's `model.files`.
     """
-    files = files_in(folder)
+    named = files_in(folder, files)
+    if files > 1 and (name := name_of(folder)) and not has_weights(folder):
+        raise DataError(
+            f"{name} has no safetensors weights, and other formats such as .bin can contain code: load"
+            " it with transformers, write it with save_pretrained, and pass that directory. To train"
+            " it from scratch, pass a directory with only its config and tokenizer"
+        )
     config = open_config(folder, tied=tied)
     counts = counts_of(config)
     seen = getattr(config, "max_position_embeddings", None) or _CONTEXT
     spec = HuggingFaceSpec(
         kind="huggingface",
         folder=str(folder),
-        sha256=digest_of(files),
+        sha256=digest_of(named),
+        files=files,
         parameters=count_parameters(config),
         context=min(_CONTEXT, int(seen)),
         layers=counts["layers"],
@@ -48,7 +57,7 @@ def describe(
         tied=bool(config.tie_word_embeddings),
         lora=_adapters_for(config, rank) if rank else None,
     )
-    return spec, bool(weights_among([file.name for file in files]))
+    return spec, has_weights(folder, files)
 
 
 def _adapters_for(config: PreTrainedConfig, rank: int) -> LoraSpec:
@@ -68,12 +77,18 @@ def open_tokens(
       path: where the text is, if not where the run says.
       kept_in: a folder that keeps the tokens for the next start.
     """
+    folder = check_model(spec)
+    return run_tokens(data, folder, vocabulary=spec.vocabulary, path=path, kept_in=kept_in)
+
+
+def check_model(spec: HuggingFaceSpec) -> Path:
+    """Verify the model's files and config against the run, and return its folder. Raises DataError."""
     if not spec.folder:
         raise DataError(
             "this run's model is not on this machine: point the `model` setting (`murmura run --model DIR`) at it"
         )
     folder = Path(spec.folder).expanduser()
-    check_files(folder, spec.sha256)
+    check_files(folder, spec.sha256, spec.files)
     config = open_config(folder, tied=spec.tied)
     check_spec(config, spec)
     # Before memory is taken: a config may be somebody else's.
@@ -82,4 +97,4 @@ def open_tokens(
             f"the run says that its model has {spec.parameters:,} parameters; its config gives {found:,} with the"
             " transformers that is installed here"
         )
-    return run_tokens(data, folder, vocabulary=spec.vocabulary, path=path, kept_in=kept_in)
+    return folder

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from murmura.protocols.run import HuggingFaceSpec, TurnsSpec
+from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, TurnsSpec
+from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, merged, save_adapters
@@ -24,9 +25,20 @@ from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.export_config import export_config
 from murmura.swarm.huggingface.extra import quietly
-from murmura.swarm.huggingface.folder import CONFIG, read_json, small_files_among
+from murmura.swarm.huggingface.folder import (
+    CONFIG,
+    GENERATION_CONFIG,
+    TOKENIZER_EXTRAS,
+    end_tokens,
+    read_json,
+    small_files_among,
+    weight_files,
+)
 from murmura.swarm.huggingface.network import PREFIX, bare, build_whole
 from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.huggingface.precision import converted, stored_dtype
+from murmura.swarm.huggingface.stopping import stop_tokens
+from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
 from murmura.swarm.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
@@ -35,7 +47,7 @@ ABOUT: Final = "murmura.json"
 """Which run the model comes from, beside what other programs read."""
 _SHARD: Final = "5GB"
 _FILTERS: Final = {
-    "generation_config.json": allowed_generation_config,
+    GENERATION_CONFIG: allowed_generation_config,
     "special_tokens_map.json": allowed_tokenizer_config,
     "tokenizer_config.json": allowed_tokenizer_config,
 }
@@ -50,6 +62,8 @@ def save_folder(
     *,
     merge: bool = False,
     turns: TurnsSpec | None = None,
+    dtype: str = "",
+    data: DataSpec | None = None,
 ) -> int:
     """Write a model folder, or one with adapters where a run trains those, and return its size in bytes. Raises DataError, OSError.
 
@@ -58,6 +72,9 @@ def save_folder(
       parameters: all that is trained, under the names in the run.
       merge: write the whole model also where adapters are trained.
       turns: it has learned from conversations, with this around their texts.
+      dtype: of the weights. By default a whole model trained on `examples` keeps the type of its
+        source, and everything else is float32.
+      data: the run's.
     """
     if path.exists() and not path.is_dir():
         raise DataError(f"{path} is a file: name a folder for this run's model")
@@ -69,28 +86,66 @@ def save_folder(
     named = {name.removeprefix(PREFIX): tensor for name, tensor in parameters.items()}
     adapts = model.lora is not None and not merge
     _check_export(path, source, adapts=adapts)
-    network = None if adapts else _whole(model, named)
+    if not dtype and isinstance(data, ExamplesSpec) and not adapts:
+        dtype = stored_dtype(weight_files(source, model.files))
+    dtype = dtype or "float32"
+    if adapts:
+        named = {name: converted(tensor, dtype) for name, tensor in named.items()}
+    network = None if adapts else _rounded(_whole(model, named), dtype)
+    chat = data.chat if isinstance(data, ExamplesSpec) else turns
+    stops, template = _trained_format(source, chat, data)
     path.mkdir(parents=True, exist_ok=True)
     # First, so that a folder that was broken off is known as ours.
     told = {key: about[key] for key in ("run", "run_id", "step")}
-    _write_json(path / ABOUT, told | ({} if turns is None else {"turns": encode(turns)}))
+    if chat is not None:
+        told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode(chat)
+    _write_json(path / ABOUT, told)
     if network is None:
         assert model.lora is not None
         save_adapters(path, source, model.lora, named)
     else:
         with quietly():
             network.save_pretrained(path, max_shard_size=_SHARD)
-        _write_json(path / CONFIG, export_config(source, network))
+        _write_json(path / CONFIG, export_config(source, network, dtype) | stops)
     _copy_small_files(source, path)
-    if turns is not None and not has_template(source):
-        (path / TEMPLATE).write_text(template_of(turns), "utf-8")
+    if stops:
+        file = path / GENERATION_CONFIG
+        settings = read_json(file) if file.exists() else {}
+        settings.pop("_from_model_config", None)
+        _write_json(file, settings | stops)
+    if template:
+        (path / TEMPLATE).write_text(template, "utf-8")
     return sum(file.stat().st_size for file in path.iterdir() if file.is_file())
+
+
+def _trained_format(
+    source: Path, chat: ChatFormat | TurnsSpec | None, data: DataSpec | None
+) -> tuple[dict[str, Any], str]:
+    """Return the stop token setting and the chat template, each empty if the source's still holds."""
+    template = ""
+    if isinstance(chat, TurnsSpec) and not has_template(source):
+        template = template_of(chat)
+    if chat is None and not isinstance(data, ExamplesSpec):
+        return {}, template
+    tokenizer = load_tokenizer(source)
+    if isinstance(chat, ChatFormat) and chat.template != "model":
+        template = plain_template_for(tokenizer, labels=chat.template == "labelled")
+    stops = stop_tokens(source, tokenizer, chat)
+    return ({} if stops == end_tokens(source) else {"eos_token_id": list(stops)}), template
+
+
+def _rounded(network: Any, dtype: str) -> Any:
+    for parameter in network.parameters():
+        parameter.data = converted(parameter.data, dtype)
+    return network
 
 
 def _whole(model: HuggingFaceSpec, named: Mapping[str, Tensor]) -> Any:
     """Return the library's own model with what was trained in it."""
     if model.lora is not None:
-        network = build_whole(Path(model.folder), seed=0, tied=model.tied).network
+        network = build_whole(
+            Path(model.folder), seed=0, tied=model.tied, files=model.files
+        ).network
         return merged(network, model.lora, named)
     network = bare(open_config(Path(model.folder), tied=model.tied))
     unknown = network.load_state_dict(dict(named), strict=False).unexpected_keys
@@ -121,6 +176,11 @@ def _check_export(path: Path, source: Path, *, adapts: bool) -> None:
 
 def _copy_small_files(source: Path, path: Path) -> None:
     """Copy the tokenizer and the generation settings, keeping only allowed keys."""
+    for name in (*TOKENIZER_EXTRAS, TEMPLATE):
+        (path / name).unlink(missing_ok=True)  # of an earlier export
+    for name in TOKENIZER_EXTRAS:
+        if (source / name).is_file():
+            shutil.copyfile(source / name, path / name)
     for name in small_files_among([file.name for file in source.iterdir()]):
         if name in _FILTERS:
             try:

@@ -95,11 +95,11 @@ class Learner:
             with precision(hosted.device):
                 loss = self._task.loss(hosted.module, part) * share
             gradients = torch.autograd.grad(loss, hosted.weights)
-            gradient = hosted.layout.flatten(gradients, out=hosted.scratch)
             value += float(loss.detach())
             if share == 1.0:
-                return value, gradient
-            hosted.gradient().add_(gradient)
+                return value, hosted.layout.flatten(gradients, out=hosted.scratch)
+            hosted.accumulate(gradients)
+            del gradients  # before the next microbatch allocates its own
         return value, hosted.gradient()
 
     def _within_memory(self, batch: Batch) -> tuple[float, Tensor]:

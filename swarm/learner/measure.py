@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import describe_device, find_device
@@ -51,7 +52,7 @@ def _samples_within(learner: Learner, batches: Batches, batch: int, seconds: flo
 def _first(batches: Batches, samples: int) -> Batches:
     def first(index: int) -> Batch:
         batch = batches(index)
-        return Batch(batch.x[:samples], batch.y[:samples])
+        return replace(batch, x=batch.x[:samples], y=batch.y[:samples])
 
     return first
 

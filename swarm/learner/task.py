@@ -9,22 +9,21 @@
 
 from __future__ import annotations
 
-import dataclasses
 import hashlib
+import logging
 import math
 import random
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import Final, Protocol
 
 import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
 from murmura.protocols.run import (
-    ChatsSpec,
     DigitsSpec,
     HuggingFaceSpec,
     ImagesSpec,
@@ -32,52 +31,31 @@ from murmura.protocols.run import (
     TextSpec,
 )
 from murmura.protocols.run.model import LayeredModelSpec
-from murmura.swarm.data.chats import question_in
+from murmura.swarm.chat.render import UnsupportedError
+from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
+from murmura.swarm.corpus.samplers import Batching
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
-from murmura.swarm.data.sequences import Dataset, TokenBatch
-from murmura.swarm.data.text import read_run_text
+from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.hosting.device import device_of
-from murmura.swarm.learner.sample import Sample, beginning, write_sample
+from murmura.swarm.learner.batch import Batch as Batch
+from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
+from murmura.swarm.learner.preview import preview
+from murmura.swarm.learner.sample import Sample
 from murmura.swarm.models.classifier import SampleShape
-from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.registry import build_stage, build_whole
-from murmura.swarm.state.text_model import TextModel
 
-if TYPE_CHECKING:
-    from tokenizers import Tokenizer
-
-    from murmura.swarm.huggingface.network import CausalLm
+log = logging.getLogger(__name__)
 
 _EVALUATED_AT_ONCE: Final = 1024
-_QUESTION_WITHIN: Final = 1 << 14
-"""Tokens."""
-_PROMPT_TOKENS: Final = 80
-"""Some words, also where a token is a byte."""
 _COUNTER: Final = struct.Struct("<QQ")
 _LOGITS_MAX: Final = 1 << 25
 """Numbers that a model with a large vocabulary returns at once; with their gradients they take 16 bytes each."""
-
-
-@dataclass(frozen=True, slots=True)
-class Batch:
-    """Some samples with what is to be learned of them; the first dimension of both is the sample."""
-
-    x: Tensor
-    y: Tensor
-
-    def to(self, device: torch.device) -> Batch:
-        """Return it where a model computes."""
-        return Batch(self.x.to(device), self.y.to(device))
-
-    def parts(self, size: int | None) -> Iterator[Batch]:
-        """Yield at most so many samples at once, in equal parts as far as that goes; None: all."""
-        count = 1 if size is None else -(-len(self.x) // size)
-        for x, y in zip(self.x.chunk(count), self.y.chunk(count), strict=True):
-            yield Batch(x, y)
+_HIDDEN_STATES_MAX: Final = 1 << 24
+"""Tokens x layers x width in a microbatch of examples: about 2 GB of activations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,12 +122,8 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
       kept_in: a folder for what need not be made again at the next start.
     """
     data = run.data
-    if isinstance(data, TextSpec) and isinstance(run.model, HuggingFaceSpec):
-        from murmura.swarm.huggingface.opening import open_tokens
-
-        return TextTask(run, open_tokens(run.model, data, path=path, kept_in=kept_in))
     if isinstance(data, TextSpec):
-        return TextTask(run, read_run_text(data, path=path).data)
+        return TextTask(run, open_text(run, path=path, kept_in=kept_in))
     if isinstance(data, DigitsSpec):
         images = read_digits()
     elif isinstance(data, ImagesSpec):
@@ -252,7 +226,7 @@ class TextTask:
 
     partitions = 1
 
-    def __init__(self, run: RunSpec, text: bytes | memoryview) -> None:
+    def __init__(self, run: RunSpec, text: RunText) -> None:
         assert isinstance(run.data, TextSpec)
         if not isinstance(run.model, LayeredModelSpec):
             raise DataError(f"a model of kind {run.model.kind!r} cannot read text")
@@ -261,26 +235,21 @@ class TextTask:
         self._text = text
         self._dataset = self._drawn_by(b"")
 
-    def _drawn_by(self, salt: bytes) -> Dataset:
+    def _drawn_by(self, salt: bytes) -> Sampler:
         digest = hashlib.sha256(_COUNTER.pack(self._run.seed, len(salt)) + salt).digest()
         assert isinstance(self._run.data, TextSpec)
-        return Dataset(
-            self._text,
+        batching = Batching(
             seed=int.from_bytes(digest[:8], "little") if salt else self._run.seed,
-            sequences=self._run.training.batch,
             context=self._spec.context,
-            held_out=self._run.data.held_out,
-            answers_of=(1, self._evaluated) if isinstance(self._run.data, ChatsSpec) else None,
+            sequences=self._run.training.batch,
+            microbatches=1,
+            evaluation_samples=self._run.training.evaluation_samples,
         )
-
-    @property
-    def _evaluated(self) -> int:
-        """How many batches an evaluation has."""
-        return -(-self._run.training.evaluation_samples // self._run.training.batch)
+        return open_sampler(self._text, self._run.data, batching)
 
     @property
     def at_once(self) -> int | None:
-        if not isinstance(self._spec, HuggingFaceSpec):
+        if not isinstance(self._spec, HuggingFaceSpec) or self._run.has_examples:
             return None
         return max(1, _LOGITS_MAX // (self._spec.vocabulary * self._spec.context))
 
@@ -290,10 +259,10 @@ class TextTask:
     def batches(self, part: int, *, salt: bytes) -> Batches:
         dataset = self._drawn_by(salt)
 
-        return lambda index: _as_tensors(dataset.training_batch(index, 0))
+        return lambda index: self._batch_of(dataset.training_batch(index, 0))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
-        return cast("StageModule", module).loss(batch.x, batch.y).mean()
+        return sequence_losses(self._run, module, batch.x, batch.y).mean()
 
     @torch.no_grad()
     def evaluate(self, module: nn.Module) -> Evaluation:
@@ -307,47 +276,26 @@ class TextTask:
         return Evaluation(lost / sum(len(part.x) for part in parts), None)
 
     def write(self, module: nn.Module) -> Sample | None:
-        start = self._dataset.held_out_range.start
-        piece = self._text[start : start + _PROMPT_TOKENS]
         module.eval()
         try:
-            if isinstance(self._spec, HuggingFaceSpec):
-                from murmura.swarm.huggingface.text_model import writer_of
-
-                writer = writer_of(cast("CausalLm", module), Path(self._spec.folder))
-                if isinstance(self._run.data, ChatsSpec):
-                    writer = dataclasses.replace(writer, turns=self._run.data.turns)
-                    return write_sample(writer, self._question(writer.tokenizer))
-                return write_sample(writer, beginning(writer.tokenizer.decode(list(piece))))
-            text = bytes(piece).decode("utf-8", "ignore").replace("\0", "\n")
-            model = TextModel(module, self._spec.context, run=self._run.name, step=0)
-            return write_sample(model, beginning(text))
+            return preview(self._run, self._text, module)
+        except (DataError, UnsupportedError) as error:  # training does not depend on a sample
+            log.warning("no sample: %s", error)
+            return None
         finally:
             module.train()
 
-    def _question(self, tokenizer: Tokenizer) -> str:
-        """Return the first whole question of those that are never trained on."""
-        assert isinstance(self._run.data, ChatsSpec)
-        asked: list[int] = []
-        is_whole = False
-        start = self._dataset.held_out_range.start
-        for token in self._text[start : start + _QUESTION_WITHIN]:
-            if token < 0:
-                asked.append(~token)
-            elif asked and is_whole:
-                break
-            else:
-                asked, is_whole = [], True
-        text = tokenizer.decode(asked, skip_special_tokens=False)
-        return question_in(text, self._run.data.turns)
-
     def _held_out(self) -> Iterator[Batch]:
         """The same sequences at every evaluation and on every peer."""
-        for index in range(self._evaluated):
-            yield _as_tensors(self._dataset.held_out_batch(index))
+        training = self._run.training
+        for index in range(-(-training.evaluation_samples // training.batch)):
+            yield self._batch_of(self._dataset.held_out_batch(index))
 
-
-def _as_tensors(batch: TokenBatch) -> Batch:
-    dtype, shape = getattr(torch, batch.spec.dtype), batch.spec.shape
-    inputs = torch.frombuffer(batch.inputs, dtype=dtype).view(shape)
-    return Batch(inputs, torch.frombuffer(batch.targets, dtype=dtype).view(shape))
+    def _batch_of(self, tokens: TokenBatch) -> Batch:
+        model = self._spec
+        if not (isinstance(model, HuggingFaceSpec) and self._run.has_examples):
+            return Batch(*tensors_of(tokens))
+        tokens_max = min(
+            _HIDDEN_STATES_MAX // (model.layers * model.width), 2 * _LOGITS_MAX // model.vocabulary
+        )
+        return ExampleBatch(*tensors_of(tokens), tokens_max)

@@ -7,9 +7,11 @@ from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
+from murmura.swarm.corpus.samplers import Batching
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import Dataset
-from murmura.swarm.data.text import read_run_text
+from murmura.swarm.data.sequences import Dataset, Sampler
+from murmura.swarm.huggingface.config import open_config
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 
@@ -35,22 +37,31 @@ def load_dataset(
     path: str = "",
     memory_max_bytes: int | None = None,
     kept_in: Path | None = None,
-) -> Dataset:
+) -> Sampler:
     """Read the run's text, from `path` where the volunteer keeps it elsewhere. Raises DataError, DataMismatchError.
 
     Args:
       kept_in: a folder for what need not be made again at the next start.
     """
-    pipeline = pipeline_of(run)
-    spec = pipeline.data
-    text: bytes | memoryview
-    if isinstance(pipeline.model, HuggingFaceSpec):
-        from murmura.swarm.huggingface.opening import open_tokens
+    text = open_text(run, path=path, kept_in=kept_in, memory_max_bytes=memory_max_bytes)
+    return microbatches_over(text, run, path)
 
-        text = open_tokens(pipeline.model, spec, path=path, kept_in=kept_in)
-    else:
-        text = read_run_text(spec, path=path, memory_max_bytes=memory_max_bytes).data
+
+def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
+    """Return the run's microbatches of a text that was read from `path`. Raises DataError."""
+    pipeline = pipeline_of(run)
+    if isinstance(run.model, HuggingFaceSpec) and run.has_examples:
+        from murmura.swarm.huggingface.loss import check_loss_in_pipeline  # loads torch
+
+        check_loss_in_pipeline(open_config(Path(run.model.folder).expanduser()))
+    batching = Batching(
+        seed=run.seed,
+        context=pipeline.model.context,
+        sequences=pipeline.sequences,
+        microbatches=pipeline.microbatches,
+        evaluation_samples=run.training.evaluation_samples,
+    )
     try:
-        return dataset_of(text, run, Dataset)
+        return open_sampler(text, pipeline.data, batching)
     except DataError as error:
-        raise DataError(f"the text at {path or spec.pattern}: {error}") from error
+        raise DataError(f"the text at {path or pipeline.data.pattern}: {error}") from error

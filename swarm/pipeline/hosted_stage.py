@@ -25,6 +25,7 @@ from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.registry import build_stage
 from murmura.swarm.pipeline.kept import KeptForwards
@@ -135,7 +136,9 @@ class HostedStage(HostedModule):
 
     def _losses(self, x: Tensor, targets: Tensor) -> Tensor:
         with precision(self.device):
-            per_sequence = self.module.loss(x, targets.to(self.device))  # (B,)
+            per_sequence = sequence_losses(
+                self.run, self.module, x, targets.to(self.device)
+            )  # (B,)
         losses = per_sequence.view(self._microbatches(x), -1).mean(dim=1)  # (m,)
         largest = float(losses.detach().abs().max())
         if (

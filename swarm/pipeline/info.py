@@ -10,8 +10,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.mode_info import MERGED, Metric, ModeInfo, NodeOptions
-from murmura.swarm.pipeline.data import load_dataset
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions
 from murmura.swarm.pipeline.forecast import forecast
 from murmura.swarm.pipeline.journal import last_record
 from murmura.swarm.pipeline.load import load
@@ -33,7 +32,11 @@ def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    dataset = load_dataset(run, path=path)
+    from murmura.swarm.corpus.opening import open_text, token_count  # loads numpy
+    from murmura.swarm.pipeline.data import microbatches_over
+
+    text = open_text(run, path=path)
+    microbatches_over(text, run, path)
     sha256 = pipeline_of(run).data.sha256
     unit = "bytes"
     if isinstance(run.model, HuggingFaceSpec):
@@ -41,7 +44,7 @@ def check_data(run: RunSpec, path: str) -> str:
 
         check_cut(Path(run.model.folder))
         unit = "tokens"
-    return f"{dataset.held_out_range.stop} {unit}, hash {sha256[:8]} as the run names it"
+    return f"{token_count(text)} {unit}, hash {sha256[:8]} as the run names it"
 
 
 def last_members(folder: Path) -> frozenset[PeerID]:
@@ -139,5 +142,6 @@ INFO: Final = ModeInfo(
     waits_for=waits_for,
     checkpoint_parts=checkpoint_parts,
     check_start="murmura.swarm.pipeline.start:check_start",
-    options=MERGED,
+    check_export="murmura.swarm.state.export:check_stages",
+    options=EXPORT_OPTIONS,
 )

@@ -28,24 +28,24 @@ class KeptForwards:
         self.room_bytes = room_bytes
         self.used_bytes = 0
         self._forwards: dict[Hashable, _Forward] = {}
-        self._row_bytes = 0.0
-        """What a sequence takes; known once one was computed."""
+        self._token_bytes = 0.0
+        """Memory per token; known after the first forward."""
 
     def has_room(self, x: Tensor) -> bool:
         """Tell whether what a forward of `x` leaves behind fits."""
-        return self.used_bytes + self._row_bytes * len(x) <= self.room_bytes
+        return self.used_bytes + self._token_bytes * _tokens(x) <= self.room_bytes
 
     def add(self, key: Hashable, x: Tensor, compute: Callable[[Tensor], Tensor]) -> Tensor:
         """Return what `compute` makes of `x`, and keep its graph."""
-        if self._row_bytes:
+        if self._token_bytes:
             y = compute(x)
         else:
             measured = _Measured()
             with measured:
                 y = compute(x)
-            self._row_bytes = measured.size_bytes / len(x)
+            self._token_bytes = measured.size_bytes / _tokens(x)
         self._drop(key)
-        forward = self._forwards[key] = _Forward(x, y, int(self._row_bytes * len(x)))
+        forward = self._forwards[key] = _Forward(x, y, int(self._token_bytes * _tokens(x)))
         self.used_bytes += forward.size_bytes
         return y
 
@@ -66,6 +66,10 @@ class KeptForwards:
         if forward is not None:
             self.used_bytes -= forward.size_bytes
         return forward
+
+
+def _tokens(x: Tensor) -> int:
+    return x.shape[:2].numel()
 
 
 class _Measured(torch.autograd.graph.saved_tensors_hooks):

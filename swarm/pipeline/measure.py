@@ -48,6 +48,8 @@ def _microbatch(hosted: HostedStage) -> Callable[[], object]:
     x = _random(input_spec(run, stage, 1).dtype, input_spec(run, stage, 1).shape)
     if hosted.is_last:
         targets = _random(target_spec(run, 1).dtype, target_spec(run, 1).shape)
+        if run.has_examples:
+            targets[:, 0].view(torch.float32).fill_(targets.size(1))
         return lambda: hosted.loss(x, targets, count=True)
     grad_y = torch.zeros_like(hosted.forward(x))
 

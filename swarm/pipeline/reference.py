@@ -15,8 +15,9 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import AdamWSpec, RunSpec
-from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.hosting.schedule import is_decayed, learning_rate
+from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.registry import build_stage
 
@@ -35,7 +36,7 @@ class ReferenceResult:
 
 
 def train_reference(
-    run: RunSpec, dataset: Dataset, *, on_step: Callable[[int, float], None] | None = None
+    run: RunSpec, dataset: Sampler, *, on_step: Callable[[int, float], None] | None = None
 ) -> ReferenceResult:
     """Train for `training.steps` steps.
 
@@ -63,10 +64,13 @@ def train_reference(
 
 
 @torch.no_grad()
-def held_out_loss(model: StageModule, run: RunSpec, dataset: Dataset) -> float:
+def held_out_loss(model: StageModule, run: RunSpec, dataset: Sampler) -> float:
     """Return the mean held-out loss in nats per token."""
     count = pipeline_of(run).evaluation_microbatches
-    return sum(_loss(model, dataset.held_out_batch(index)).item() for index in range(count)) / count
+    return (
+        sum(_loss(model, run, dataset.held_out_batch(index)).item() for index in range(count))
+        / count
+    )
 
 
 def parameter_difference(found: Mapping[str, Tensor], reference: Mapping[str, Tensor]) -> float:
@@ -82,7 +86,7 @@ def _relative_difference(found: Tensor, reference: Tensor) -> float:
 
 
 def _train_step(
-    model: StageModule, optimizer: torch.optim.Optimizer, run: RunSpec, dataset: Dataset, step: int
+    model: StageModule, optimizer: torch.optim.Optimizer, run: RunSpec, dataset: Sampler, step: int
 ) -> float:
     pipeline = pipeline_of(run)
     count = pipeline.microbatches
@@ -91,7 +95,7 @@ def _train_step(
     optimizer.zero_grad()
     total = 0.0
     for index in range(count):
-        loss = _loss(model, dataset.training_batch(step, index))
+        loss = _loss(model, run, dataset.training_batch(step, index))
         (loss / count).backward()  # type: ignore[no-untyped-call]
         total += loss.item()
     _clip(model, pipeline.optimizer.clip_norm)
@@ -109,11 +113,11 @@ def _clip(model: StageModule, clip_norm: float) -> None:
             gradient *= clip_norm / norm
 
 
-def _loss(model: StageModule, batch: TokenBatch) -> Tensor:
+def _loss(model: StageModule, run: RunSpec, batch: TokenBatch) -> Tensor:
     dtype = getattr(torch, batch.spec.dtype)
     inputs = torch.frombuffer(batch.inputs, dtype=dtype).view(batch.spec.shape)  # (B, T)
     targets = torch.frombuffer(batch.targets, dtype=dtype).view(batch.spec.shape)
-    return model.loss(inputs, targets).mean()
+    return sequence_losses(run, model, inputs, targets).mean()
 
 
 def _trained(model: StageModule) -> list[tuple[str, torch.nn.Parameter]]:

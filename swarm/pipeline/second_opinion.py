@@ -60,6 +60,8 @@ class Answered:
     ask: AskStage
     sent: Parcel
     made: Parcel
+    length: int = 0
+    """As in `WorkCall`."""
 
 
 class SecondOpinion:
@@ -158,14 +160,14 @@ class SecondOpinion:
         others.sort(key=lambda peer: peer != self._me)  # whom we trust comes first
         if not others:
             return []
-        answers = {ask.peer: await self._tensor(ask, answered.made)}
+        answers = {ask.peer: await self._tensor(answered, answered.made)}
         for peer in others[:_ASKED_MAX]:
             try:
                 made = await self._again(answered, peer)
             except (*CALL_FAILURES, Refusal) as error:
                 log.debug("no second opinion: peer=%s reason=%s", peer, error)
                 continue  # most often the step is over
-            answers[peer] = await self._tensor(ask, made)
+            answers[peer] = await self._tensor(answered, made)
         odd = await self._codec.run_own(_odd_ones, answers, self._me)
         if odd is None:
             log.warning("replicas differ, and nobody can tell who is wrong: stage=%d", ask.stage)
@@ -175,9 +177,10 @@ class SecondOpinion:
         asked = dataclasses.replace(answered.ask, peer=peer, count=False, deadline_s=_DEADLINE_S)
         return await self._ask_again(asked, answered.sent)
 
-    async def _tensor(self, ask: AskStage, made: Parcel) -> Tensor | None:
+    async def _tensor(self, answered: Answered, made: Parcel) -> Tensor | None:
         """Return what was made; None when it is no such tensor, which is none of the others' either."""
-        spec = (output_spec if ask.kind == "forward" else input_spec)(self._run, ask.stage, 1)
+        spec_of = output_spec if answered.ask.kind == "forward" else input_spec
+        spec = spec_of(self._run, answered.ask.stage, 1, answered.length)
         try:
             return await self._codec.run_own(
                 self._boundary.unpack_untrusted, made, spec, "an answer"

@@ -1,6 +1,6 @@
 """What tensors a stage takes and gives. No torch here: trainers and decoders ask too.
 
-Letters: m microbatches in one call, B = m * pipeline.sequences, T = model.context, C = model.width, or what a link lets pass.
+Letters: m microbatches in one call, B = m * pipeline.sequences, T = `length` or model.context, C = model.width, or what a link lets pass.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ BLOCK: Final = 64
 """Numbers that share one scale in 8 bits. A few channels of a transformer are far larger than the rest, and coarsen only these."""
 
 
-def input_spec(run: RunSpec, stage: int, microbatches: int) -> TensorSpec:
+def input_spec(run: RunSpec, stage: int, microbatches: int, length: int = 0) -> TensorSpec:
     """Return (B, T) tokens for stage 0, (B, T, C) in the model's dtype for the others."""
     if stage == 0:
-        return target_spec(run, microbatches)
-    return _activation_spec(run, microbatches)
+        return target_spec(run, microbatches, length)
+    return _activation_spec(run, microbatches, length)
 
 
-def output_spec(run: RunSpec, stage: int, microbatches: int) -> TensorSpec:
+def output_spec(run: RunSpec, stage: int, microbatches: int, length: int = 0) -> TensorSpec:
     """Return (B, T, C): what a stage passes on, and the gradient it gets for it. The last stage passes nothing on."""
     if stage >= pipeline_of(run).stages - 1:
         raise LocalProtocolError("the last stage ends in a loss: it passes no activations on")
-    return _activation_spec(run, microbatches)
+    return _activation_spec(run, microbatches, length)
 
 
 def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
@@ -42,11 +42,11 @@ def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
     return TensorSpec("int8", (elements,)), TensorSpec("float32", (-(-elements // BLOCK),))
 
 
-def target_spec(run: RunSpec, microbatches: int) -> TensorSpec:
+def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
     """Return (B, T), uint8 for bytes: what follows each token."""
     pipeline = pipeline_of(run)
     dtype = getattr(pipeline.model, "TOKENS", "uint8")
-    return TensorSpec(dtype, (microbatches * pipeline.sequences, pipeline.model.context))
+    return TensorSpec(dtype, (microbatches * pipeline.sequences, length or pipeline.model.context))
 
 
 def microbatches_of(run: RunSpec, sequences: int) -> int:
@@ -55,9 +55,11 @@ def microbatches_of(run: RunSpec, sequences: int) -> int:
     return 0 if rest else count
 
 
-def _activation_spec(run: RunSpec, microbatches: int) -> TensorSpec:
+def _activation_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
     pipeline = pipeline_of(run)
     model = pipeline.model
     link = getattr(model, "link", None)
     width = model.width if link is None else link.width
-    return TensorSpec(model.dtype, (microbatches * pipeline.sequences, model.context, width))
+    return TensorSpec(
+        model.dtype, (microbatches * pipeline.sequences, length or model.context, width)
+    )

@@ -41,7 +41,7 @@ from murmura.protocols.pipeline.view import MICROBATCHES_MAX, ids_of, pack_ids, 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
-from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError, WrongStepError
 from murmura.swarm.pipeline.boundary import Boundary
@@ -90,7 +90,7 @@ class StageHost:
         ledger: Callable[[], Ledger],
         changed: Callable[[bool], None],
         refuses_work: Callable[[], str | None],
-        text: Callable[[], Dataset | None],
+        text: Callable[[], Sampler | None],
     ) -> None:
         self.run = run
         self.stage = stage
@@ -253,7 +253,21 @@ class StageHost:
             return Gathered(tensors)
         work = handed.work
         self._require_grant(peer, work.grant, work.step, _bit(work.microbatch))
-        return await self._handing.gather(peer, handed, tensors)
+        gathered = await self._handing.gather(peer, handed, tensors)
+        if self.run.has_examples:
+            self._require_length(work, gathered)
+        return gathered
+
+    def _require_length(self, call: WorkCall, gathered: Gathered) -> None:
+        """Refuse a neighbour's tensor of another length, without blame: the trainer may have lied."""
+        for what, fetched in gathered.fetched.items():
+            stage = call.stage if what == "input" else call.stage + 1
+            wanted = as_sent(self.run, input_spec(self.run, stage, 1, call.length))
+            if tuple(tensor.spec for tensor in fetched.parcel) != wanted:
+                raise Refusal(
+                    "input-gone" if what == "input" else "gradient-gone",
+                    "a neighbour's tensor does not have the length of this microbatch",
+                )
 
     async def _answered(
         self,
@@ -307,6 +321,8 @@ class StageHost:
             return Refusal("draining", reason)
         if (call.kind in ("loss", "evaluate")) != self.stage.is_last:
             return Refusal("bad-request", f"stage {call.stage} does not do {call.kind}")
+        if call.length > (pipeline_of(self.run).model.context if self.run.has_examples else 0):
+            return Refusal("bad-request", f"this run has no sequences of length {call.length}")
         return None
 
     def _close_attempt(self, peer: PeerID, call: WorkCall) -> None:
@@ -323,11 +339,13 @@ class StageHost:
 
         Raises RemoteProtocolError only; it names the neighbour that gave a bad one, or nobody when the trainer sent it.
         """
-        wanted: list[tuple[Needed, TensorSpec]] = [("input", input_spec(self.run, call.stage, 1))]
+        wanted: list[tuple[Needed, TensorSpec]] = [
+            ("input", input_spec(self.run, call.stage, 1, call.length))
+        ]
         if call.kind == "backward":
-            wanted.append(("output gradient", output_spec(self.run, call.stage, 1)))
+            wanted.append(("output gradient", output_spec(self.run, call.stage, 1, call.length)))
         elif call.kind != "forward":
-            wanted.append(("targets", target_spec(self.run, 1)))
+            wanted.append(("targets", target_spec(self.run, 1, call.length)))
         counts = {what: len(as_sent(self.run, spec)) for what, spec in wanted}
         to_send = sum(counts[what] for what, _ in wanted if what not in gathered.fetched)
         if len(gathered.sent) != to_send:

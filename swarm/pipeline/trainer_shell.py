@@ -48,7 +48,7 @@ from murmura.protocols.pipeline.trainer_events import (
 from murmura.protocols.pipeline.view import pack_ids, unpack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode
+from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.calls import (
     Answer,
     Caller,
@@ -60,7 +60,7 @@ from murmura.swarm.calls import (
     StreamClosedError,
     WireTensor,
 )
-from murmura.swarm.data.sequences import Dataset, TokenBatch
+from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.handing import Parcel
 from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
@@ -100,7 +100,7 @@ class TrainerShell:
         unreachable: Callable[[PeerID], None],
     ) -> None:
         self.run = run
-        self.dataset: Dataset | None = None
+        self.dataset: Sampler | None = None
         self.diverged = False
         """A stage has said, since the last step, that the numbers are too large to go on with."""
         self._me = me
@@ -199,7 +199,7 @@ class TrainerShell:
     async def _call(
         self, peer: PeerID, message: object, tensors: tuple[WireTensor, ...], deadline_s: float
     ) -> Answer:
-        plain = encode(message)
+        plain = encode_for_peers(message)
         if peer != self._me:
             return await self._caller.call(
                 peer, STAGE_SERVICE, plain, tensors, deadline_s=deadline_s
@@ -212,8 +212,8 @@ class TrainerShell:
 
     async def _ask_stage(self, ask: AskStage) -> CallAnswered:
         lends = ask.count or ask.kind == "forward" or self._is_direct
-        call = _work_call(ask, ask.grant if lends else None)
         needed = self._needed_for(ask)
+        call = _work_call(ask, ask.grant if lends else None, self._length(ask))
         message: WorkCall | HandedCall = call
         leaves = False
         if self._is_direct:
@@ -228,16 +228,17 @@ class TrainerShell:
         with self._caller.guard.blaming(ask.peer):
             reply = call_untrusted(WorkReply, answer.message)
             left = leaves and not answer.tensors
-            self._check_untrusted(ask, reply, answer.tensors, left=left)
+            self._check_untrusted(call, reply, answer.tensors, left=left)
         if ask.call in self._scopes:
             self._keep(ask, ask.peer if left else tuple(answer.tensors))
             if self.opinion is not None and not left and not any(map(_is_elsewhere, needed)):
-                self.opinion.note(Answered(ask, tuple(sent), tuple(answer.tensors)))
+                self.opinion.note(Answered(ask, tuple(sent), tuple(answer.tensors), call.length))
         return CallAnswered(trio.current_time(), ask.call, reply.index, reply.counted, reply.loss)
 
     async def ask_again(self, ask: AskStage, sent: Sequence[WireTensor]) -> Parcel:
         """Have another replica compute the same, without counting it. Raises Refusal and CALL_FAILURES."""
-        answer = await self._call(ask.peer, _work_call(ask, None), tuple(sent), ask.deadline_s)
+        call = _work_call(ask, None, self._length(ask))
+        answer = await self._call(ask.peer, call, tuple(sent), ask.deadline_s)
         return tuple(answer.tensors)
 
     async def validation_loss(self, step: int, route: Sequence[PeerID]) -> float:
@@ -254,6 +255,7 @@ class TrainerShell:
                 call = WorkCall(
                     kind="evaluate" if last else "forward", step=step + 1, stage=stage,
                     microbatch=pipeline.microbatches + index, count=False, generation=0, attempt=0,
+                    length=batch.spec.shape[1] if self.run.has_examples else 0,
                 )  # fmt: skip
                 answer = await self._call(peer, call, sent, self.run.deadlines.ceiling_s)
                 with self._caller.guard.blaming(peer):
@@ -283,21 +285,25 @@ class TrainerShell:
             self._load(ask)
         return self._inputs[key], (self._targets[ask.microbatch],)
 
-    def _load(self, ask: AskStage) -> None:
-        """Take the microbatch's tokens from the dataset; held-out ones follow the training ones."""
+    def _batch(self, ask: AskStage) -> TokenBatch:
+        """Validation microbatches are numbered after those for training."""
         assert self.dataset is not None
         per_step = pipeline_of(self.run).microbatches
-        batch: TokenBatch
         if ask.microbatch < per_step:
-            batch = self.dataset.training_batch(ask.step - 1, ask.microbatch)
-        else:
-            batch = self.dataset.held_out_batch(ask.microbatch - per_step)
+            return self.dataset.training_batch(ask.step - 1, ask.microbatch)
+        return self.dataset.held_out_batch(ask.microbatch - per_step)
+
+    def _length(self, ask: AskStage) -> int:
+        return self._batch(ask).spec.shape[1] if self.run.has_examples else 0
+
+    def _load(self, ask: AskStage) -> None:
+        batch = self._batch(ask)
         self._inputs[ask.microbatch, 0] = (WireTensor(batch.spec, memoryview(batch.inputs)),)
         self._targets[ask.microbatch] = WireTensor(batch.spec, memoryview(batch.targets))
 
     def _check_untrusted(
         self,
-        ask: AskStage | WorkCall,
+        ask: WorkCall,
         reply: WorkReply,
         tensors: Sequence[WireTensor],
         *,
@@ -306,9 +312,9 @@ class TrainerShell:
         """Check that a stage returned what was asked for, unless it was left there. Raises RemoteProtocolError only."""
         wanted: tuple[TensorSpec, ...] = ()
         if ask.kind == "forward":
-            wanted = as_sent(self.run, output_spec(self.run, ask.stage, 1))
+            wanted = as_sent(self.run, output_spec(self.run, ask.stage, 1, ask.length))
         elif ask.kind != "evaluate" and ask.stage > 0:
-            wanted = as_sent(self.run, input_spec(self.run, ask.stage, 1))
+            wanted = as_sent(self.run, input_spec(self.run, ask.stage, 1, ask.length))
         if not left and tuple(tensor.spec for tensor in tensors) != wanted:
             raise RemoteProtocolError(f"{ask.kind} answered with other tensors than it should")
         if ask.kind in ("loss", "evaluate") and reply.loss is None:
@@ -348,7 +354,7 @@ class TrainerShell:
         )
 
 
-def _work_call(ask: AskStage, grant: Grant | None) -> WorkCall:
+def _work_call(ask: AskStage, grant: Grant | None, length: int) -> WorkCall:
     return WorkCall(
         kind=ask.kind,
         step=ask.step,
@@ -358,6 +364,7 @@ def _work_call(ask: AskStage, grant: Grant | None) -> WorkCall:
         generation=ask.attempt.generation,
         attempt=ask.attempt.number,
         grant=grant,
+        length=length,
     )
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 from pathlib import Path
+from typing import Any
 
 import click
 
-from murmura.node.cli.options import text_options
+from murmura.node.cli.options import FiniteRange, text_options
 
 
 @click.command()
@@ -21,6 +21,43 @@ from murmura.node.cli.options import text_options
     help="Name of the run. [default: the file or directory name]",
 )
 @text_options
+@click.option(
+    "--prompt-column",
+    multiple=True,
+    metavar="NAME",
+    help="Column with the user's message. Repeat it to join several columns.",
+)
+@click.option("--answer-column", default="", metavar="NAME", help="Column with the answer.")
+@click.option("--system-column", default="", metavar="NAME", help="Column with the system prompt.")
+@click.option(
+    "--messages-column", default="", metavar="NAME", help="Column with a list of messages."
+)
+@click.option(
+    "--subset", default="", metavar="NAME", help="Configuration of a dataset that has several."
+)
+@click.option(
+    "--validation",
+    type=FiniteRange(0.0, 0.5),
+    metavar="SHARE",
+    help="Share of the data for validation, unless it has such a split. [default: up to 0.05]",
+)
+@click.option(
+    "--context",
+    type=click.IntRange(8, 1 << 20),
+    metavar="N",
+    help="Maximum sequence length. [default: 4096 tokens for conversations, 512 for text; 128 bytes without --model]",
+)
+@click.option(
+    "--passes",
+    type=FiniteRange(0.0, 1e6, min_open=True),
+    metavar="N",
+    help="Length of the run in passes over the training data.",
+)
+@click.option(
+    "--chat-template/--no-chat-template",
+    default=True,
+    help="Without the template, each answer directly continues its prompt, as in code completion.",
+)
 @click.option(
     "--model",
     default="",
@@ -46,36 +83,20 @@ from murmura.node.cli.options import text_options
     is_flag=True,
     help="Restrict the run to an allowlist owned by this machine's node; see `murmura admit`.",
 )
-def command(
-    *,
-    text: str,
-    name: str,
-    encoding: str,
-    column: str,
-    model: str,
-    stages: int | None,
-    lora: int | None,
-    guests: bool,
-) -> None:
-    """Print a run file for TEXT, which is a file, directory or glob.
+def command(*, text: str, lora: int | None, guests: bool, **options: Any) -> None:
+    """Print a run file for TEXT: a file, directory, glob or Hugging Face Hub dataset.
 
     By default the run trains a new model, sized for the text and this machine. With --model it
-    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights.
+    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights. A report on
+    standard error lists the rows used, skipped and truncated, and shows one example.
 
     Save the output with `murmura new letters/ > run.toml`, or use `murmura run letters/` to
     generate the run file and start training in one step.
     """
-    if (stages or lora) and not model:
+    if (options["stages"] or lora) and not options["model"]:
         raise click.UsageError("--stages and --lora require --model")
-    file = run_file_for(
-        text,
-        name=name,
-        encoding=encoding,
-        column=column,
-        model=model,
-        stages=stages or 0,
-        rank=lora or 0,
-    )
+    given = {key: value for key, value in options.items() if value is not None}
+    file = run_file_for(text, rank=lora or 0, **given)
     click.echo(file + (_guest_list() if guests else ""), nl=False)
 
 
@@ -118,75 +139,64 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
     pattern = str(Path(place).expanduser().absolute())
     named = pattern if not model else f"{pattern}\0{Path(model).expanduser().absolute()}"
     kept = folder / f"{hashlib.sha256(os.fsencode(named)).hexdigest()[:16]}.toml"
+    if kept.exists() and _is_current(kept):
+        return kept
     text = run_file_for(place, model=model)
     if kept.exists():
-        before = kept.read_text("utf-8")
-        if _hashes_in(before) == _hashes_in(text):
-            return kept
         what = "text or model has" if model else "the text has"
-        click.echo(f"{what} changed since the last start; starting a new run", err=True)
+        _say(f"{what} changed since the last start; starting a new run")
     make_private_dir(folder)
     write_atomically(kept, text.encode())
     return kept
 
 
-def _hashes_in(run_file: str) -> list[str]:
-    """Return the data and model hashes without their comments, which vary between releases."""
-    return re.findall(r'(?m)^sha256 = "(\w+)"', run_file)
-
-
-def run_file_for(
-    place: str,
-    *,
-    name: str = "",
-    encoding: str = "",
-    column: str = "",
-    model: str = "",
-    stages: int = 0,
-    rank: int = 0,
-) -> str:
-    """Return the run file for the text at a place, and for a model folder if one is given. Raises ConfigError.
-
-    Args:
-      stages: that a pipeline cuts the model in; 0: each machine has the whole model.
-      rank: of adapters; 0: the model itself is trained.
-    """
-    from murmura.node.cli.data_section import text_at
-    from murmura.node.errors import ConfigError
-    from murmura.node.host.container import cores_available
-    from murmura.node.run.new import name_of, new_run
+def _is_current(run_file: Path) -> bool:
+    """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
+    from murmura.node.run.file import read_run_file
+    from murmura.protocols.run import HuggingFaceSpec, TextSpec
+    from murmura.swarm.corpus.source import write_prepared
     from murmura.swarm.data.errors import DataError
+    from murmura.swarm.huggingface.folder import check_files
 
-    # A service has another working folder than the person who asks.
-    pattern = str(Path(place).expanduser().absolute())
-    name, cores = name or name_of(pattern), cores_available()
-    if not model:
-        text = text_at(pattern, encoding, column=column)
-        return new_run(name, text.table, text.comments, text_bytes=text.bytes, cores=cores)
-    from murmura.node.run.new_tuned import new_tuned_run
-    from murmura.swarm.huggingface.chat import turns_of
-    from murmura.swarm.huggingface.cutting import check_cut
-    from murmura.swarm.huggingface.folder import GGUF_SUFFIX
-    from murmura.swarm.huggingface.opening import describe
+    run = read_run_file(run_file, known=lambda _: True)
+    try:
+        if isinstance(run.data, TextSpec):
+            with Path(os.devnull).open("wb") as nowhere:
+                write_prepared(run.data, nowhere)
+        if isinstance(run.model, HuggingFaceSpec):
+            check_files(Path(run.model.folder), run.model.sha256, run.model.files)
+    except DataError:
+        return False
+    return True
+
+
+def data_on_disk(place: str, subset: str = "") -> str:
+    """Return the location of the data, after fetching a Hugging Face Hub dataset. Raises ConfigError."""
+    from murmura.node.errors import ConfigError
+    from murmura.swarm.data.errors import DataError
+    from murmura.swarm.datasets.hub import locate
 
     try:
-        folder = Path(model_on_disk(model)).expanduser().absolute()
-        if folder.suffix == GGUF_SUFFIX:
-            from murmura.swarm.huggingface.gguf import unpack_gguf
-
-            folder = unpack_gguf(folder)
-        spec, has_weights = describe(folder, tied=False if stages else None, rank=rank)
-        if stages:
-            check_cut(folder)
+        return locate(place, subset=subset)
     except DataError as error:
         raise ConfigError(str(error)) from error
-    if rank and not has_weights:
-        raise ConfigError(f"{folder} has no weights; LoRA needs a pretrained model")
-    text = text_at(pattern, encoding, column=column, turns=lambda: turns_of(folder))
-    return new_tuned_run(
-        *(name, text.table, text.comments, spec),
-        has_weights=has_weights,
-        stages=stages,
-        text_bytes=text.bytes,
-        cores=cores,
-    )
+
+
+def run_file_for(place: str, *, name: str = "", model: str = "", **options: Any) -> str:
+    """Return the run file for the data at a place, and report on standard error. Raises ConfigError.
+
+    Args:
+      options: fields of `node.run.creating.Choices`.
+    """
+    from murmura.node.run.creating import Choices, create_run_file
+    from murmura.node.run.new import name_of
+
+    name = name or name_of(str(Path(place).expanduser().absolute()))
+    # The path is absolute because a service runs in another working directory.
+    pattern = Path(data_on_disk(place, options.get("subset", ""))).expanduser().absolute()
+    choices = Choices(name=name, model=model_on_disk(model), **options)
+    return create_run_file(str(pattern), choices, _say)
+
+
+def _say(line: str) -> None:
+    click.echo(line, err=True)

@@ -134,7 +134,7 @@ def _default_note(key: str) -> str:
 
 def _on_text(effective: Effective, text: str) -> Effective:
     """Return the settings of a node that trains on this text. Raises NodeError."""
-    from murmura.node.cli.commands.new import kept_run_file
+    from murmura.node.cli.commands.new import data_on_disk, kept_run_file
 
     config = effective.config
     if config.join or config.run:
@@ -142,7 +142,7 @@ def _on_text(effective: Effective, text: str) -> Effective:
             raise click.UsageError(
                 f"{text} and --data {config.data} conflict; pass only one of them"
             )
-        changed = dataclasses.replace(config, data=text)
+        changed = dataclasses.replace(config, data=data_on_disk(text))
     elif Path(text).suffix.lower() == ".toml":
         changed = dataclasses.replace(config, run=text)
     else:

@@ -1,0 +1,187 @@
+"""Create the run file for a dataset and, optionally, a Hugging Face model."""
+
+from __future__ import annotations
+
+import dataclasses
+import tomllib
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.errors import ConfigError
+from murmura.node.host.container import cores_available
+from murmura.node.run.data_summary import summary_of
+from murmura.node.run.file import run_from_plain
+from murmura.node.run.new import CONTEXT, new_run
+from murmura.node.run.new_tuned import new_tuned_run
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
+from murmura.protocols.run.spec import RUN_BYTES_MAX
+from murmura.protocols.schema import SchemaError, decode, default_of, encode
+from murmura.swarm.corpus.survey import Limits, Survey, survey
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.datasets.report import Report
+from murmura.swarm.huggingface.folder import GGUF_SUFFIX, end_tokens
+from murmura.swarm.huggingface.stopping import answer_ends
+
+_CONVERSATION_TOKENS: Final = 4096
+_TEXT_TOKENS: Final = 512
+"""Default limits. Memory grows with the length of a sequence."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choices:
+    """The options of `murmura new`. Zero and empty values are chosen automatically."""
+
+    name: str
+    model: str = ""
+    """A local directory or GGUF file."""
+    stages: int = 0
+    rank: int = 0
+    context: int = 0
+    passes: float = 0.0
+    validation: float | None = None
+    chat_template: bool = True
+    encoding: str = ""
+    subset: str = ""
+    column: str = ""
+    prompt_column: tuple[str, ...] = ()
+    answer_column: str = ""
+    system_column: str = ""
+    messages_column: str = ""
+
+
+def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
+    """Return a run file that is known to train, and `say` what it trains on. Raises ConfigError."""
+    options, report = _data_options(pattern, choices), Report()
+    try:
+        model, has_weights, limits = _open_model(choices)
+        found = survey(
+            *(options, model, limits, report),
+            held_out=choices.validation,
+            chat_template=choices.chat_template,
+        )
+    except DataError as error:
+        raise ConfigError(str(error)) from error
+    except OSError as error:
+        raise ConfigError(
+            f"cannot prepare the data: {error.strerror or error}",
+            "point TMPDIR at a directory with room for three times the text",
+        ) from error
+    for line in (*report.lines(), *summary_of(found)):
+        say(line)
+    text, per_pass = _write(found, model, has_weights, choices)
+    run = run_from_plain(tomllib.loads(text), source="the new run")
+    if len(run.canonical_bytes()) > RUN_BYTES_MAX:
+        raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
+    passes = run.training.steps * run.training.batch / per_pass
+    say(f"length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
+    if model is not None and (warning := _warning(found, model, has_weights)):
+        say(f"warning: {warning}")
+    return text
+
+
+def _warning(found: Survey, model: HuggingFaceSpec, has_weights: bool) -> str:
+    if not has_weights:
+        return f"{model.folder} has no weights, so the model is trained from scratch"
+    ends = answer_ends(found.tokenizer, found.data.chat)
+    if model.lora and ends and not set(ends) & set(end_tokens(Path(model.folder))):
+        return (
+            "this model does not yet stop at its template's end-of-turn token, and with a frozen"
+            ' output layer it may not learn to: add "lm_head" to model.lora.targets, or tune the'
+            " model's instruct version"
+        )
+    return ""
+
+
+def _data_options(pattern: str, choices: Choices) -> ExamplesSpec:
+    roles = ("prompt", "answer", "system", "messages")
+    table = {
+        "kind": "examples",
+        "pattern": pattern,
+        "sha256": "0" * 64,
+        "encoding": choices.encoding,
+        "subset": choices.subset,
+        "column": choices.column,
+        "columns": {role: getattr(choices, f"{role}_column") for role in roles},
+    }
+    try:
+        return decode(ExamplesSpec, table)
+    except SchemaError as error:
+        name = f"data.{error.path}" if "." in error.path else f"--{error.path}"
+        raise ConfigError(f"{name}: {error.problem}") from error
+
+
+def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]:
+    """Return the model, whether it has weights, and the longest sequences. Raises DataError."""
+    if not choices.model:
+        return None, False, Limits(conversation=0, text=choices.context or CONTEXT)
+    # These load torch.
+    from murmura.swarm.huggingface.config import open_config
+    from murmura.swarm.huggingface.cutting import check_cut
+    from murmura.swarm.huggingface.gguf import unpack_gguf
+    from murmura.swarm.huggingface.loss import check_loss_in_pipeline
+    from murmura.swarm.huggingface.opening import describe
+
+    folder = Path(choices.model).expanduser().absolute()
+    if folder.suffix == GGUF_SUFFIX:
+        folder = unpack_gguf(folder)
+    tied = False if choices.stages else None
+    model, has_weights = describe(folder, tied=tied, rank=choices.rank, files=2)
+    config = open_config(folder)
+    if choices.stages:
+        check_loss_in_pipeline(config)
+        check_cut(folder)
+    if choices.rank and not has_weights:
+        raise DataError(f"{folder} has no weights; LoRA needs a pretrained model")
+    positions = int(getattr(config, "max_position_embeddings", None) or 1 << 20)
+    if choices.context > positions:
+        raise DataError(f"a context of {choices.context} exceeds the model's {positions} positions")
+    limits = Limits(
+        conversation=choices.context or min(positions, _CONVERSATION_TOKENS),
+        text=choices.context or min(positions, _TEXT_TOKENS),
+    )
+    return model, has_weights, limits
+
+
+def _write(
+    found: Survey, model: HuggingFaceSpec | None, has_weights: bool, choices: Choices
+) -> tuple[str, int]:
+    """Return the run file, and the number of sequences in a pass."""
+    corpus, table = found.corpus, _without_defaults(found.data)
+    tokens = int(corpus.training["length"].sum())
+    if model is not None:
+        text = new_tuned_run(
+            *(choices.name, table, (), dataclasses.replace(model, context=found.context)),
+            has_weights=has_weights,
+            cores=cores_available(),
+            stages=choices.stages,
+            sequences=len(corpus.training),
+            tokens=tokens,
+            validation_sequences=len(corpus.validation),
+            passes=choices.passes,
+        )
+        return text, len(corpus.training)
+    if tokens <= found.context:
+        raise ConfigError(
+            f"{tokens} bytes of text are too few: a model needs more than {found.context}"
+        )
+    text = new_run(
+        *(choices.name, table, ()),
+        text_bytes=tokens,
+        cores=cores_available(),
+        context=found.context,
+        validation_sequences=-(-int(corpus.validation["length"].sum()) // found.context),
+        passes=choices.passes,
+    )
+    return text, tokens // found.context
+
+
+def _without_defaults(table: Any) -> Any:
+    if not dataclasses.is_dataclass(table):
+        return encode(table)
+    return {
+        item.name: _without_defaults(getattr(table, item.name))
+        for item in dataclasses.fields(table)
+        if getattr(table, item.name) != default_of(item)
+    }

@@ -1,0 +1,70 @@
+"""Describe to the user what a new run will train on."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from typing import Final
+
+from murmura.protocols.shown import shown
+from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.corpus.survey import Survey
+
+_SPAN_CHARACTERS: Final = 600
+_SPANS: Final = 12
+
+
+def summary_of(found: Survey) -> Iterator[str]:
+    corpus = found.corpus
+    lengths = corpus.training["length"]
+    if corpus.is_bytes:
+        yield f"training: {lengths.sum():,} bytes"
+    else:
+        yield f"training: {_sequences(len(lengths))} with {lengths.sum():,} tokens; context length {found.context:,}"
+    yield f"validation: {_validation(corpus)}"
+    if corpus.duplicates:
+        yield f"duplicates: {_sequences(corpus.duplicates)} left out, so that none is in both training and validation data"
+    yield "example, with the learned tokens in [[ ]]:"
+    for line in _example(found).split("\n"):
+        yield f"  | {shown(line.expandtabs(4))}"
+
+
+def _sequences(count: int) -> str:
+    return f"{count:,} sequence{'' if count == 1 else 's'}"
+
+
+def _validation(corpus: Corpus) -> str:
+    lengths = corpus.validation["length"]
+    if not len(lengths):
+        return "none, so the run reports no validation loss and keeps no best model"
+    size = f"{lengths.sum():,} bytes" if corpus.is_bytes else _sequences(len(lengths))
+    if corpus.given:
+        return f"{size} from the dataset's own split"
+    return f"{size}, sampled and never trained on (`murmura new PATH --validation 0` trains on all)"
+
+
+def _example(found: Survey) -> str:
+    """Decode the first conversation, or else the first text, from the tokens that are trained."""
+    corpus = found.corpus
+    stored = corpus.read(corpus.training[corpus.training["is_text"].argmin()])
+    tokens: list[int] = []
+    spans, length = [], 0
+    for learned, group in itertools.groupby(stored, key=lambda token: token >= 0):
+        if len(spans) == _SPANS:
+            return "".join(spans) + " ..."
+        tokens += (max(token, ~token) for token in group)
+        text = _decode(found, tokens)  # from the start, because spacing depends on earlier tokens
+        span, length = _shortened(text[length:]), len(text)
+        spans.append(f"[[{span}]]" if learned else span)
+    return "".join(spans).rstrip("\n")
+
+
+def _decode(found: Survey, tokens: list[int]) -> str:
+    if found.tokenizer is None:
+        return bytes(tokens).decode("utf-8", "ignore").replace("\0", "")
+    return str(found.tokenizer.backend_tokenizer.decode(tokens, skip_special_tokens=False))
+
+
+def _shortened(text: str) -> str:
+    half = _SPAN_CHARACTERS // 2
+    return text if len(text) <= _SPAN_CHARACTERS else f"{text[:half]} ... {text[-half:]}"

@@ -1,0 +1,1 @@
+"""The examples of a run as tokens: stored, split and sampled."""

@@ -1,0 +1,119 @@
+"""Open a run's text for training, whatever its data kind and model."""
+
+from __future__ import annotations
+
+import io
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Final, TypeAlias, cast
+
+from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.swarm.chat.render import UnsupportedError
+from murmura.swarm.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
+from murmura.swarm.corpus.samplers import Batching, sampler_of
+from murmura.swarm.corpus.source import run_records
+from murmura.swarm.corpus.split import Corpus, split_store
+from murmura.swarm.corpus.store import Store, StoreWriter
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import Dataset, Sampler
+from murmura.swarm.data.text import read_run_text
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.state.files import replacing
+
+RunText: TypeAlias = Corpus | bytes | memoryview
+"""A corpus for the kind `examples`; one stream of bytes or tokens for the other kinds."""
+_CACHE: Final = "tokens-examples-1"
+
+
+def open_text(
+    run: RunSpec,
+    *,
+    path: str = "",
+    kept_in: Path | None = None,
+    memory_max_bytes: int | None = None,
+) -> RunText:
+    """Read and verify the run's text. Raises DataError.
+
+    Args:
+      path: where the text is, if not where the run file says.
+      kept_in: this run's own directory, which caches the tokens for the next start.
+    """
+    data, model = run.data, run.model
+    assert isinstance(data, TextSpec)
+    if not isinstance(model, HuggingFaceSpec):
+        if isinstance(data, ExamplesSpec):
+            return _open_corpus(run, ByteEncoder(), path, kept_in)
+        return read_run_text(data, path=path, memory_max_bytes=memory_max_bytes).data
+    from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
+
+    if isinstance(data, ExamplesSpec):
+        tokenizer = load_tokenizer(check_model(model))
+        return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in)
+    return open_tokens(model, data, path=path, kept_in=kept_in)
+
+
+def open_sampler(text: RunText, data: TextSpec, batching: Batching) -> Sampler:
+    """Return the sampler that belongs to the data kind. Raises DataError."""
+    if isinstance(text, Corpus):
+        return sampler_of(text, batching)
+    evaluated = -(-batching.evaluation_samples // batching.sequences)
+    return Dataset(
+        text,
+        seed=batching.seed,
+        sequences=batching.sequences,
+        context=batching.context,
+        held_out=data.held_out,
+        answers_of=(batching.microbatches, evaluated) if isinstance(data, ChatsSpec) else None,
+    )
+
+
+def token_count(text: RunText) -> int:
+    return len(text.tokens if isinstance(text, Corpus) else text)
+
+
+def _open_corpus(run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None) -> Corpus:
+    data = run.data
+    assert isinstance(data, ExamplesSpec)
+    try:
+        store = _open_store(data, encoder, path, kept_in)
+    except OSError as error:
+        raise DataError(f"cannot store the run's tokens: {error.strerror or error}") from error
+    context = getattr(run.model, "context", 1)
+    corpus = split_store(
+        store, start=encoder.start, context=context, held_out=data.held_out, seed=run.seed
+    )
+    if run.training.evaluate_every and not len(corpus.validation):
+        raise DataError(
+            "the run has no validation data: raise data.held_out, or set training.evaluate_every = 0"
+        )
+    return corpus
+
+
+def _open_store(data: ExamplesSpec, encoder: Encoder, path: str, kept_in: Path | None) -> Store:
+    if kept_in is None:
+        with tempfile.TemporaryFile() as temporary:
+            _tokenize(data, encoder, path, temporary)
+            return Store(temporary, encoder.typecode)
+    cache = kept_in / _CACHE
+    if not cache.exists():
+        with replacing(cache) as raw:
+            buffered = io.BufferedWriter(cast("io.RawIOBase", raw))
+            _tokenize(data, encoder, path, buffered)
+            buffered.detach()
+    with cache.open("rb") as file:
+        return Store(file, encoder.typecode)
+
+
+def _tokenize(data: ExamplesSpec, encoder: Encoder, path: str, file: IO[bytes]) -> None:
+    writer, skip = StoreWriter(file), set(data.skip)
+    for index, record in enumerate(run_records(data, path)):
+        if index not in skip:
+            with suppress(UnsupportedError):  # `murmura new` has reported these
+                writer.add(record, encoder.encode(record.example))
+    if data.tokens_sha256 not in ("", writer.finish()):
+        raise DataError(
+            "this machine tokenizes the data differently from the one that created the run: install"
+            " the same versions of transformers and tokenizers, or remove data.tokens_sha256 if you"
+            " edited the model or the chat format"
+        )

@@ -1,0 +1,95 @@
+"""Compute a microbatch as one row without padding, and its common prefix only once.
+
+All layers but attention treat tokens independently, so they can run on the packed row. Attention
+runs on each example separately. The result equals that of the padded batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import torch
+from torch import Tensor
+
+_ATTENTION: Final = "murmura_packed"
+PACKED_TYPES: Final = frozenset(
+    ("gemma", "gemma3_text", "gpt2", "llama", "mistral", "mixtral", "qwen2", "qwen3")
+)
+"""Architectures that are tested to mix tokens in plain causal attention only."""
+_FIXED_ROPE: Final = ("default", "linear", "llama3", "yarn")
+"""Other kinds of rotary embedding depend on the length of the batch."""
+
+
+def can_pack(config: Any, length: int) -> bool:
+    """Tell whether rows of this length may be packed for this model."""
+    rope = getattr(config, "rope_parameters", None) or {}
+    ropes = [rope, *(value for value in rope.values() if isinstance(value, dict))]
+    return (
+        config.model_type in PACKED_TYPES
+        and config._attn_implementation == "sdpa"
+        and length <= (getattr(config, "sliding_window", None) or length)
+        and all(item.get("rope_type", "default") in _FIXED_ROPE for item in ropes)
+        and not getattr(config, "output_router_logits", False)
+    )
+
+
+class Pack:
+    """The layout of a packed row: the shared prefix, then the rest of each example.
+
+    Args:
+      tokens: (B, T).
+      predicts: (B, T), the positions whose output is needed. Tokens after the last are omitted.
+    """
+
+    def __init__(self, tokens: Tensor, predicts: Tensor) -> None:
+        positions = torch.arange(tokens.size(1), device=tokens.device).expand_as(tokens)
+        lengths = (positions * predicts).amax(dim=1) + 1
+        shared = (tokens == tokens[0]).all(dim=0) & ~predicts.any(dim=0)
+        self._prefix = min(int(shared.cumprod(dim=0).sum()), int(lengths.min()) - 1)
+        self._sizes: list[int] = [self._prefix, *(lengths - self._prefix).tolist()]
+        kept = positions < lengths[:, None]
+        kept[1:, : self._prefix] = False
+        self.tokens = tokens[kept][None]
+        self.positions = positions[kept][None]
+        self.predicts = predicts[kept][None]
+
+    def examples(self, states: Tensor) -> list[Tensor]:
+        """Split (1, heads, tokens, width) into whole examples, each with the prefix."""
+        prefix, *rests = states.split_with_sizes(self._sizes, dim=2)
+        return [torch.cat((prefix, rest), dim=2) for rest in rests]
+
+    def join(self, outputs: list[Tensor]) -> Tensor:
+        """Pack the examples' outputs, (1, tokens, heads, width) each."""
+        return torch.cat([outputs[0], *(rest[:, self._prefix :] for rest in outputs[1:])], dim=1)
+
+
+@contextmanager
+def packed_attention(config: Any) -> Iterator[None]:
+    """Within this block the model's forward takes `pack=Pack(...)`."""
+    from transformers import AttentionInterface
+
+    AttentionInterface.register(_ATTENTION, _attend)
+    before, config._attn_implementation = config._attn_implementation, _ATTENTION
+    try:
+        yield
+    finally:
+        config._attn_implementation = before
+
+
+def _attend(
+    module: Any,
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    mask: None,
+    *,
+    pack: Pack,
+    **options: Any,
+) -> tuple[Tensor, None]:
+    from transformers.integrations.sdpa_attention import sdpa_attention_forward
+
+    examples = zip(*map(pack.examples, (query, key, value)), strict=True)
+    outputs = [sdpa_attention_forward(module, *qkv, None, **options)[0] for qkv in examples]
+    return pack.join(outputs), None

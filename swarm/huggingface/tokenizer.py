@@ -1,0 +1,71 @@
+"""Load a model's tokenizer as `transformers` does, from files that may come from a stranger.
+
+`tokenizer.json` alone is not enough: the library's tokenizer classes change its settings.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import tempfile
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.swarm.chat.plain import plain_template
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.allowlist import allowed_tokenizer_config
+from murmura.swarm.huggingface.config import read_config
+from murmura.swarm.huggingface.extra import quietly
+from murmura.swarm.huggingface.folder import CONFIG, TOKENIZER, read_json
+from murmura.swarm.huggingface.offline import offline
+
+_FILTERED: Final = ("tokenizer_config.json", "special_tokens_map.json")
+_LINKED: Final = (TOKENIZER, "chat_template.jinja")
+_CLASS: Final = re.compile(r"\w+Tokenizer(Fast)?|TokenizersBackend")
+
+
+@offline()
+def load_tokenizer(folder: Path) -> Any:
+    """Return the folder's `AutoTokenizer`. Its chat template is read, not executed. Raises DataError."""
+    from transformers import AutoTokenizer
+
+    with tempfile.TemporaryDirectory(prefix="murmura-tokenizer-") as filtered, quietly():
+        _copy_allowed(folder, Path(filtered))
+        try:
+            tokenizer = AutoTokenizer.from_pretrained(
+                filtered, local_files_only=True, trust_remote_code=False
+            )
+            tokenizer.backend_tokenizer.no_truncation()
+            tokenizer.backend_tokenizer.no_padding()
+        except Exception as error:  # the tokenizers library raises nothing narrower
+            raise DataError(f"cannot load the tokenizer in {folder}: {str(error)[:200]}") from error
+    return tokenizer
+
+
+def _copy_allowed(folder: Path, target: Path) -> None:
+    (target / CONFIG).write_text(json.dumps(read_config(folder)))
+    for name in _FILTERED:
+        if (folder / name).is_file():
+            settings = allowed_tokenizer_config(read_json(folder / name))
+            if (kind := settings.get("tokenizer_class")) and not _CLASS.fullmatch(str(kind)):
+                raise DataError(f"{folder / name}: {str(kind)[:64]!a} is not a tokenizer class")
+            (target / name).write_text(json.dumps(settings))
+    for name in _LINKED:
+        if (folder / name).is_file():
+            (target / name).symlink_to((folder / name).resolve())
+
+
+def start_tokens(tokenizer: Any) -> tuple[int, ...]:
+    """Return what the tokenizer puts before plain text: usually BOS, or nothing."""
+    added = tokenizer.backend_tokenizer.encode("").ids
+    probe = tokenizer.backend_tokenizer.encode(tokenizer.eos_token or "a")
+    count = next((at for at, text in enumerate(probe.sequence_ids) if text is not None), len(added))
+    return tuple(added[:count])
+
+
+def plain_template_for(tokenizer: Any, *, labels: bool) -> str:
+    """Return our own chat template with this tokenizer's special tokens. Raises DataError."""
+    if not tokenizer.eos_token:
+        raise DataError("the tokenizer has no EOS token, so the model could not learn to stop")
+    bos = tokenizer.decode(list(start_tokens(tokenizer)))
+    return plain_template(labels=labels, bos=bos, eos=tokenizer.eos_token)

@@ -1,0 +1,63 @@
+"""Batches as tensors, their division into microbatches, and their loss."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Self, cast
+
+import torch
+from torch import Tensor, nn
+
+from murmura.protocols.run import RunSpec
+from murmura.swarm.data.sequences import PADDING, TokenBatch
+from murmura.swarm.huggingface.loss import example_losses
+from murmura.swarm.models.contract import StageModule
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Inputs and targets. The first dimension of both is the sample."""
+
+    x: Tensor
+    y: Tensor
+
+    def to(self, device: torch.device) -> Self:
+        return replace(self, x=self.x.to(device), y=self.y.to(device))
+
+    def parts(self, size: int | None) -> Iterator[Batch]:
+        """Yield microbatches of at most `size` samples; None sets no limit."""
+        count = 1 if size is None else -(-len(self.x) // size)
+        for x, y in zip(self.x.chunk(count), self.y.chunk(count), strict=True):
+            yield Batch(x, y)
+
+
+@dataclass(frozen=True, slots=True)
+class ExampleBatch(Batch):
+    """Padded examples. A microbatch has examples of similar length, and at least one."""
+
+    tokens_max: int
+    """Per microbatch, including padding."""
+
+    def parts(self, size: int | None) -> Iterator[Batch]:
+        lengths, order = (self.x != PADDING).sum(dim=1).sort(descending=True, stable=True)
+        start = 0
+        while start < len(order):
+            length = int(lengths[start])
+            rows = order[start : start + max(1, self.tokens_max // length)][:size]
+            yield Batch(self.x[rows, :length], self.y[rows, :length])
+            start += len(rows)
+
+
+def tensors_of(batch: TokenBatch) -> tuple[Tensor, Tensor]:
+    """Return the inputs and targets without copying them."""
+    dtype, shape = getattr(torch, batch.spec.dtype), batch.spec.shape
+    inputs = torch.frombuffer(batch.inputs, dtype=dtype).view(shape)
+    return inputs, torch.frombuffer(batch.targets, dtype=dtype).view(shape)
+
+
+def sequence_losses(run: RunSpec, module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
+    """Return a loss per row of text, (B,). Their mean over a step is the step's loss."""
+    if run.has_examples:
+        return example_losses(module, x, targets)
+    return cast("StageModule", module).loss(x, targets)

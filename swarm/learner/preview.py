@@ -1,0 +1,79 @@
+"""Let a model in training continue a prompt from the validation data."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast
+
+from torch import nn
+
+from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run.model import LayeredModelSpec
+from murmura.swarm.chat.render import render_prompt
+from murmura.swarm.corpus.opening import RunText
+from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.chats import question_in
+from murmura.swarm.datasets.example import Message
+from murmura.swarm.learner.sample import Sample, beginning, write_sample
+from murmura.swarm.state.text_model import TextModel
+
+if TYPE_CHECKING:
+    from murmura.swarm.huggingface.network import CausalLm
+
+_QUESTION_WITHIN: Final = 1 << 14
+"""Tokens."""
+_PROMPT_TOKENS: Final = 80
+"""Some words, even if a token is a byte."""
+
+
+def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
+    """The module must be in evaluation mode."""
+    data, model = run.data, run.model
+    assert isinstance(data, TextSpec)
+    assert isinstance(model, LayeredModelSpec)
+    tokens, is_chat = _validation_tokens(text, data)
+    if not isinstance(model, HuggingFaceSpec):
+        piece = bytes(tokens[:_PROMPT_TOKENS]).decode("utf-8", "ignore").replace("\0", "\n")
+        return write_sample(TextModel(module, model.context, run.name, 0), beginning(piece))
+    from murmura.swarm.huggingface.text_model import writer_of
+
+    chat = data.chat if is_chat and isinstance(data, ExamplesSpec) else None
+    turns = data.turns if isinstance(data, ChatsSpec) else None
+    writer = writer_of(cast("CausalLm", module), Path(model.folder), chat=chat or turns)
+    if not is_chat:
+        piece = writer.tokenizer.decode([token for token in tokens[:_PROMPT_TOKENS] if token >= 0])
+        return write_sample(writer, beginning(piece))
+    prompt = writer.tokenizer.decode(_first_prompt(tokens), skip_special_tokens=False)
+    if turns is not None:
+        return write_sample(writer, question_in(prompt, turns))
+    assert chat is not None
+    return write_sample(writer, _question(prompt, chat))
+
+
+def _validation_tokens(text: RunText, data: TextSpec) -> tuple[Sequence[int], bool]:
+    """Return the start of the validation data, and whether it is a conversation."""
+    if isinstance(text, Corpus):
+        first = (text.validation if len(text.validation) else text.training)[0]
+        return text.read(first), not first["is_text"]
+    start = len(text) - int(len(text) * data.held_out)
+    tokens = text[start : start + _QUESTION_WITHIN]
+    if isinstance(data, ChatsSpec):  # the stream may start in the middle of a question
+        return list(itertools.dropwhile(lambda token: token < 0, tokens)), True
+    return tokens, False
+
+
+def _first_prompt(tokens: Sequence[int]) -> list[int]:
+    after_answer = itertools.dropwhile(lambda token: token >= 0, tokens)
+    return [~token for token in itertools.takewhile(lambda token: token < 0, after_answer)]
+
+
+def _question(prompt: str, chat: ChatFormat) -> str:
+    """Remove the markup around the last user message of a rendered prompt."""
+    before, _, after = render_prompt(chat, [Message("user", "\0")]).partition("\0")
+    prompt = prompt.rstrip().removesuffix(after.rstrip())
+    # A system message or earlier turns may replace the start of `before`.
+    marker = next((before[at:] for at in range(len(before)) if before[at:] in prompt), "")
+    return prompt.rpartition(marker)[2] if marker.strip() else prompt
