@@ -23,7 +23,6 @@ from murmura.protocols.run import ByteTransformerSpec, StartSpec, start_digest
 from murmura.protocols.schema import encode
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
-from murmura.swarm.hosting.module import PARAMETERS
 from murmura.swarm.learner.saving import describe
 from murmura.swarm.mode import ExportRefusedError, RunContext
 from murmura.swarm.resources import Resources
@@ -31,6 +30,7 @@ from murmura.swarm.state.checkpoint import WHOLE
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 from murmura.swarm.state.export import write_tensors
 from murmura.swarm.state.part import PartFacts
+from murmura.swarm.state.stored_model import parameters_of
 from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 8
@@ -142,8 +142,4 @@ class _Whole:
 
 def _in_model(uid: ExpertUID, state: Mapping[str, Tensor]) -> dict[str, Tensor]:
     """Return an expert's parameters under the names that they have in a whole model."""
-    return {
-        expert_parameter(uid, name.removeprefix(f"{PARAMETERS}/")): tensor
-        for name, tensor in state.items()
-        if name.startswith(f"{PARAMETERS}/")
-    }
+    return {expert_parameter(uid, name): tensor for name, tensor in parameters_of(state).items()}

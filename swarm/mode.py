@@ -22,6 +22,7 @@ from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.part import Part
 
 if TYPE_CHECKING:
@@ -51,6 +52,15 @@ class CheckpointStore(Protocol):
 
     @property
     def enabled(self) -> bool: ...
+
+    @property
+    def best(self) -> BestStore:
+        """The validation history and the best parameters, which are written with each checkpoint."""
+        ...
+
+    async def save_best(self) -> None:
+        """Write what has changed in `best` now. Never raises."""
+        ...
 
     async def offer(
         self, part: Part, compute: ComputeThread, *, last: bool = False, any_version: bool = False
@@ -149,6 +159,10 @@ class Progress:
     """No step is due, though nothing is wrong: it waits for the peers to begin with, or for somebody to ask."""
     problems: tuple[str, ...] = ()
     """What a person should look at."""
+    diverged: bool = False
+    """Training produces NaN or infinity; `problems` has the details."""
+    warnings: tuple[str, ...] = ()
+    """Advice that does not make the node unhealthy."""
 
 
 class Mode(Protocol):

@@ -93,6 +93,13 @@ MERGED: Final = {
     "merged": "in a run that trains adapters: write the whole model, with what they have learned in it"
 }
 """An option of `murmura export`, for modes that train such."""
+EXPORT_OPTIONS: Final = {
+    **MERGED,
+    "best": "write the model with the lowest validation loss",
+    "dtype": "the data type of the exported weights",
+}
+"""The options of `murmura export` in modes that fine-tune and retain their best model."""
+EXPORT_DTYPES: Final = ("float32", "bfloat16", "float16")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,3 +149,5 @@ class ModeInfo:
     the run cannot begin from these files."""
     options: Mapping[str, str] = field(default_factory=dict)
     """What `murmura export` takes in this mode besides a path: name -> help."""
+    check_export: str = ""
+    """`module:function` that checks (run, parameters) before an offline export. Raises ExportError."""

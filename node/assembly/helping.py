@@ -78,7 +78,7 @@ class Helper:
 
     def status(self) -> dict[str, Any]:
         progress = dataclasses.asdict(self.progress())
-        return progress | {"problems": list(progress["problems"])}
+        return progress | {key: list(progress[key]) for key in ("problems", "warnings")}
 
     def progress(self) -> Progress:
         waits = None if self.beginning.begun else "a node that hosts: it begins the run"

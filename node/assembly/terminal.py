@@ -61,10 +61,11 @@ def end_lines(
     """
     file = "".join(c if c.isalnum() or c in "-_" else "-" for c in name).strip("-") or "model"
     work = "" if cpu_s is None else f", {duration(cpu_s)} of one core"
+    warnings = "".join(f"warning: {shown(warning)}\n" for warning in progress.warnings)
     return (
         f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n"
         f"the model: murmura export {file}{suffix}, then murmura generate {file}{suffix}\n"
-        "this node keeps serving the model to its peers until you press Ctrl-C"
+        f"{warnings}this node keeps serving the model to its peers until you press Ctrl-C"
     )
 
 

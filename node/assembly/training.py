@@ -19,7 +19,8 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_files import RunFiles
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
-from murmura.node.modes import build_mode, info_of
+from murmura.node.modes import build_mode
+from murmura.node.run.export_options import check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
 from murmura.node.run.file_places import remember_model_folder, text_from_members, with_model_folder
 from murmura.node.run.forecast import check_fits, forecasts, room_for_activations
@@ -27,16 +28,19 @@ from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Service
 from murmura.protocols.run import RunSpec, ScriptExpertsSpec
+from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, Judging, Mode, Progress, RunContext
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
     from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
 
+_MONITOR_S: Final = 1.0
 _LAST_CHECKPOINT_S: Final = 4.0
 """Of a drain's time, at most: some GB on a disk of today. One cut short leaves the checkpoint before it."""
 
@@ -174,7 +178,9 @@ class TrainingService:
             try:
                 files = await self._gather_files(resources)
                 nursery.start_soon(files.give)
+                await trio.to_thread.run_sync(node.checkpoints.best.restore)
                 await nursery.start(mode.run, resources)
+                nursery.start_soon(self._monitor)
                 await self._endpoints.open(mode.wire())
                 task_status.started()
                 await trio.sleep_forever()
@@ -190,6 +196,29 @@ class TrainingService:
         await files.fetch(resources.codec)
         return files
 
+    async def _monitor(self) -> None:
+        """Store divergence for later exports, and log the warnings when the run finishes."""
+        was_finished = False
+        while True:
+            await trio.sleep(_MONITOR_S)
+            progress = self.progress()
+            if self._record_divergence(progress):
+                await self._node.checkpoints.save_best()
+            if progress.finished and not was_finished:
+                for warning in progress.warnings:
+                    log.warning("%s", warning)
+            was_finished = bool(progress.finished)
+
+    def _record_divergence(self, progress: Progress) -> bool:
+        """Return whether anything changed. A run has recovered once it passes the failed step."""
+        store, step = self._node.checkpoints.best, progress.step or 0
+        before = store.history.diverged_at
+        if progress.diverged and before is None:
+            store.set_diverged(step)
+        elif not progress.diverged and before is not None and (step > before or progress.finished):
+            store.set_diverged(None)
+        return store.history.diverged_at != before
+
     async def drain(self, deadline_s: float) -> None:
         """Let the mode hand over, then write what this node still holds: what others have is worth less."""
         self._node.checkpoints.leave_with(self._mode.parts())
@@ -197,6 +226,7 @@ class TrainingService:
             await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
         finally:  # a hand-over that fails costs nothing that could be written
             if self._resources is not None:
+                self._record_divergence(self.progress())
                 parts = self._mode.parts()
                 await self._node.checkpoints.save_last(parts, self._resources.compute)
 
@@ -205,6 +235,8 @@ class TrainingService:
         if problem := self._refused or (self._files.problem if self._files is not None else ""):
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
+        if warnings := self._node.checkpoints.best.history.warnings:
+            progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
         if progress.finished is None:
             at_end = progress.steps is not None and progress.step == progress.steps
             return dataclasses.replace(progress, finished=at_end)
@@ -219,26 +251,44 @@ class TrainingService:
         progress = dataclasses.asdict(self.progress())
         return (
             progress
-            | {"problems": list(progress["problems"])}
+            | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}
+            | self._validation_status()
             | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
             | self._mode.detail()
         )
 
+    def _validation_status(self) -> dict[str, Any]:
+        history = self._node.checkpoints.best.history
+        return {
+            "initial_held_out_loss": history.initial_loss(self._node.run.first_step),
+            "best_held_out_loss": history.best.loss if history.best else None,
+            "best_step": history.best.step if history.best else None,
+        }
+
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model as one safetensors file. Raises NodeError."""
-        known = info_of(self.name).options
-        for option in options:
-            if option not in known:
-                raise NodeError(f"--{option} says nothing in a run of mode {self.name}")
+        check_options(self.name, options)
+        checkpoints, best = self._node.checkpoints, options.get("best")
+        if best and not (checkpoints.enabled and checkpoints.best.history.best):
+            raise no_best_model()
         progress = self.progress()
         warnings = (
             [] if progress.finished else ["the run has not finished: this is not the final model"]
         )
         try:
             facts = await self._mode.export(path, options)
+            if best:
+                warnings += best_model_warnings(facts["step"], self._node.run.first_step)
+            else:
+                warnings += progress.warnings
             return facts | {"warnings": [*warnings, *progress.problems]}
         except ExportRefusedError as error:
             raise NodeError(str(error), "try again in a moment") from error
+        except CheckpointRefusedError as error:
+            raise NodeError(
+                f"the checkpoint cannot be read: {error}",
+                "`murmura checkpoints export --best PATH` writes the best intact one",
+            ) from error
         except DataError as error:
             raise NodeError(str(error)) from error
         except OSError as error:

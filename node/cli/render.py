@@ -40,7 +40,9 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     if (good := _loss(section)) is not None:
         yield f"loss       {good}"
     if (sample := section.get("sample")) is not None:
-        yield f"writes     {sample['prompt']} | {sample['text']}"
+        yield f"writes     {sample['prompt']} | {sample['text']} (step {sample['step']:,})"
+    for warning in section.get("warnings", ()):
+        yield f"warning    {warning}"
     yield f"here       {', '.join(who_is_here(report))}{_skew(network)}"
     if reachable := _reachable(network):
         yield f"reachable  {reachable}"
@@ -132,6 +134,10 @@ def _loss(section: Mapping[str, Any]) -> str | None:
     loss, validation = section.get("loss"), section.get("held_out_loss")
     found = [] if loss is None else [f"{loss:.4g}"]
     found += [] if validation is None else [f"validation loss {validation:.4g}"]
+    if (initial := section.get("initial_held_out_loss")) is not None:
+        found.append(f"initial {initial:.4g}")
+    if (best := section.get("best_held_out_loss")) is not None:
+        found.append(f"best {best:.4g} at step {section['best_step']:,}")
     return ", ".join(found) or None
 
 

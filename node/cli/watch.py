@@ -75,6 +75,7 @@ class Watched:
         report, section = self.report, self._section()
         parts.append(_headline(report))
         parts += [Text(f"! {reason}", style="yellow") for reason in report["unhealthy_reasons"]]
+        parts += [Text(f"! {warning}", style="yellow") for warning in section.get("warnings", ())]
         parts.append(_figures(report, section))
         curve_width = max(10, width - 34)
         parts += [
@@ -83,7 +84,12 @@ class Watched:
         ]
         if (sample := section.get("sample")) is not None:
             parts.append(
-                Text.assemble(("writes ", "dim"), (f"{sample['prompt']} ", "dim"), sample["text"])
+                Text.assemble(
+                    ("writes ", "dim"),
+                    (f"{sample['prompt']} ", "dim"),
+                    sample["text"],
+                    (f" (step {sample['step']:,})", "dim"),
+                )
             )
         draw = _MAPS.get(report["run"]["mode"], _no_map)
         parts.append(Panel(draw(report, section), title="the swarm", box=box.ROUNDED))
@@ -156,6 +162,9 @@ def _figures(report: Mapping[str, Any], section: Mapping[str, Any]) -> Columns:
         ("left", _left(report)),
         ("role", str(section.get("role") or "-")),
     ]
+    if (best := section.get("best_held_out_loss")) is not None:
+        facts.append(("initial loss", _figure(section["initial_held_out_loss"])))
+        facts.append(("best loss", f"{_figure(best)} at {section['best_step']:,}"))
     cells = [Text.assemble((f"{name} ", "dim"), (value, "bold")) for name, value in facts]
     waits = section.get("waiting_for")
     if waits:

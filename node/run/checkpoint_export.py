@@ -26,6 +26,7 @@ def export_checkpoints(
     *,
     step: int | None,
     merge: bool = False,
+    dtype: str = "",
     final: bool = False,
     refused: Sequence[Refused] = (),
 ) -> dict[str, Any]:
@@ -49,12 +50,22 @@ def export_checkpoints(
     if final and model.step < steps:
         for item in refused:
             if item.version >= steps:
-                raise _explained(CheckpointRefusedError(f"{item.path}: {item.reason}"))
+                raise explained(CheckpointRefusedError(f"{item.path}: {item.reason}"))
+    return write_model(path, run, model, merge=merge, dtype=dtype)
+
+
+def write_model(
+    path: Path, run: RunSpec, model: StoredModel, *, merge: bool, dtype: str
+) -> dict[str, Any]:
+    """Write a model that was read from checkpoints, and return facts about it. Raises NodeError."""
+    info = info_of(run.mode)
     about = describe(run, model.step) | dict(model.about)
     if info.build_exported:
         about[info.name] = encode(run.table)
     try:
-        size_bytes = save_model(path, run, model.parameters, about, merge=merge)
+        if info.check_export:
+            resolve_name(info.check_export)(run, model.parameters)
+        size_bytes = save_model(path, run, model.parameters, about, merge=merge, dtype=dtype)
     except (DataError, ExportError) as error:
         raise NodeError(str(error)) from error
     except OSError as error:
@@ -114,14 +125,15 @@ def _first_readable(
         except (CheckpointRefusedError, ExportError) as error:
             problem = problem or error
     if problem is not None:
-        raise _explained(problem) from problem
+        raise explained(problem) from problem
     raise NodeError(
         "there is no checkpoint to export" + ("" if step is None else f" at step {step}"),
         "`murmura checkpoints list` shows the stored steps",
     )
 
 
-def _explained(error: Exception) -> NodeError:
+def explained(error: Exception) -> NodeError:
+    """Turn a failure to load a model into an error with advice."""
     damaged = "the checkpoint is damaged: " if isinstance(error, CheckpointRefusedError) else ""
     hint = "start the nodes with `murmura run` and export while they run"
     if isinstance(error, PartsMissingError):

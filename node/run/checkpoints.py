@@ -22,6 +22,7 @@ from murmura.node.errors import LostError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
 from murmura.protocols.ids import RunID
+from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.cadence import Cadence, OwnCadence
 from murmura.swarm.state.checkpoint import (
     FOLDER,
@@ -45,6 +46,7 @@ Result = TypeVar("Result")
 
 _DAY_S: Final = 86_400.0
 _REFUSED_SHOWN: Final = 8
+_BEST_MODEL: Final = "the best model"
 
 
 class Checkpoints:
@@ -60,6 +62,7 @@ class Checkpoints:
         self._config = config
         self._folder = folder / FOLDER
         self._run = run
+        self.best = BestStore(self._folder if config.checkpoints else None, run)
         every: dict[str, Any] = {
             "every_s": config.checkpoint_every_s,
             "every": config.checkpoint_every_steps,
@@ -101,6 +104,7 @@ class Checkpoints:
         async for part, version, tensors, facts in self._offered:
             await self._write(part, version, tensors, facts)
             del tensors  # before the next one is waited for
+            await self.save_best()
 
     async def drain(self, deadline_s: float) -> None:
         """The last checkpoint is the training service's to ask for, when its mode has let go."""
@@ -145,6 +149,7 @@ class Checkpoints:
         """Take a part at its present version, if that is to be written. Returns when its copy is made; the last one is written then."""
         if last:
             await self.save(part, compute)
+            await self.save_best()
             return
         cadence = (self._own_cadences if any_version else self._cadences)[part.name]
         if not self.enabled or not cadence.is_due(trio.current_time(), part.version):
@@ -185,6 +190,20 @@ class Checkpoints:
             self._note_failure(part.name, error)
             return False
 
+    async def save_best(self) -> None:
+        """Write the best model and the validation history, if they have changed."""
+        if not self.best.dirty:
+            return
+        try:
+            _, cpu_s = await trio.to_thread.run_sync(
+                _costed, lambda: self.best.flush(unix_s()), limiter=self._writing
+            )
+        except Exception as error:  # noqa: BLE001 - the boundary: retried with the next checkpoint
+            self._note_failure(_BEST_MODEL, error)
+        else:
+            self._cpu_s += cpu_s
+            self._part_problems.pop(_BEST_MODEL, None)
+
     def leave_with(self, parts: Sequence[Part]) -> None:
         """Count as lost what this node holds and has not written, until others have it or `save_last` has written it."""
         if self.enabled:
@@ -200,6 +219,7 @@ class Checkpoints:
                 self.lost.pop(part.name, None)
             elif part.version:
                 self.lost[part.name] = self._part_problems.get(part.name) or self._disk_problem
+        await self.save_best()
 
     def require_written(self) -> None:
         """Raise LostError when this node has left without writing all that it held."""
@@ -249,6 +269,7 @@ class Checkpoints:
         """Rename the folder of checkpoints: what is in it is of a history that has ended, and a person may still want it."""
         aside = self._folder.with_name(f"{FOLDER}-given-up")
         self._here, self._refused = [], {}
+        self.best.clear()
         try:
             if self._folder.exists():
                 shutil.rmtree(aside, ignore_errors=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -52,6 +52,8 @@ class Holder:
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
         self.spec = spec
+        self.training_seconds = 0.0
+        """Wall time of this process's training steps, without evaluation."""
         self.fragments = Fragments(learner.hosted.layout, names)
         self.outer = Outer(spec, self.fragments, learner.flat)
         self.histories = [History() for _ in names]
@@ -122,11 +124,21 @@ class Holder:
         """Go on from the outer parameters, with a new optimizer state."""
         self.learner.replace_parameters(self.outer.parameters)
 
-    def evaluate(self) -> Evaluation:
-        """Look at held-out samples with the best parameters that there are, and let them write."""
+    def evaluate(
+        self, retain: Callable[[int, float, Tensor], None] = lambda *_: None
+    ) -> Evaluation:
+        """Evaluate the parameters that an export would write, and generate a sample.
+
+        Args:
+          retain: called with their step, their loss and the parameters (n,) themselves.
+        """
         if self._own_is_best:
-            return self.learner.evaluate(writes=True)
-        return self.learner.evaluate_on(self.outer.parameters, writes=True)
+            evaluation = self.learner.evaluate(writes=True)
+            retain(max(self.step, self.learner.trained), evaluation.loss, self.learner.flat)
+        else:
+            evaluation = self.learner.evaluate_on(self.outer.parameters, writes=True)
+            retain(self.version, evaluation.loss, self.outer.parameters)
+        return evaluation
 
     def best(self) -> tuple[int, Tensor]:
         """Return a copy of the best parameters that there are (n,), and the step that they are at."""

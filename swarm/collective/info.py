@@ -6,7 +6,7 @@ from typing import Final
 
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.load import load
-from murmura.swarm.mode_info import MERGED, Metric, ModeInfo
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import check_data, check_wishes
@@ -55,5 +55,5 @@ INFO: Final = ModeInfo(
     checkpoint_parts=lambda run: (OUTER,),
     is_whole=lambda part, note: part == OWN and own_note(note).alone,
     check_start="murmura.swarm.collective.start:check_start",
-    options=MERGED,
+    options=EXPORT_OPTIONS,
 )

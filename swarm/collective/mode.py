@@ -114,6 +114,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
                 trained=self._trained,
                 stepped=functools.partial(self._stepped, resources),
                 evaluated=self._evaluated,
+                retain=self._retain,
                 averaged=functools.partial(self._averaged, resources),
                 finished=functools.partial(self._finished, resources),
                 look=self._presence.look_now,
@@ -336,14 +337,15 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the outer parameters: what all peers have learned together. Of a peer that is alone, its own."""
+        if options.get("best"):
+            return await self._write_best(path, options)
         peer, holder = self._peer, self._model
         if peer is None or holder is None or not peer.core.ready:
             raise ExportRefusedError("this node has not begun to train yet")
 
         step, parameters = await peer.on_model(holder.best)
         tensors: dict[str, Tensor] = holder.learner.hosted.layout.views(parameters)
-        merge = bool(options.get("merged"))
-        return await self._write(path, lambda: tensors, step=step, merge=merge)
+        return await self._write(path, lambda: tensors, options, step=step)
 
 
 def histories_of(note: bytes, fragments: int) -> list[History] | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import logging
 import random
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final, assert_never
@@ -65,6 +66,7 @@ from murmura.protocols.core import (
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.averaging.exchange import AVERAGING_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
@@ -260,8 +262,16 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     def _train_and_look(self, step: int) -> tuple[TrainedBatch, Evaluation | None]:
         """On the compute thread."""
+        started_s = time.perf_counter()
         trained = self._holder.train(step)
-        return trained, self._holder.evaluate() if self._is_look_due() else None
+        self._holder.training_seconds += time.perf_counter() - started_s
+        return trained, self._holder.evaluate(self._retain) if self._is_look_due() else None
+
+    def _retain(self, version: int, loss: float, parameters: Tensor) -> None:
+        # The version is 0 until the first round, and passes the end if the last round is retried.
+        run = self._context.run
+        step = min(max(version, run.first_step), run.training.steps)
+        self._hooks.retain(Validation(step, loss), parameters)
 
     def _is_look_due(self) -> bool:
         """Tell whether a multiple of `evaluate_every` has been reached, or jumped over."""
@@ -274,7 +284,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _finish(self) -> None:
         """Evaluate and save the run's result."""
         state = self._holder.base
-        self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate))
+        self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate, self._retain))
         await self._hooks.finished()
         self._final_state = state
 

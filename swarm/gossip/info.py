@@ -6,7 +6,7 @@ from typing import Final
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.gossip.load import load
-from murmura.swarm.mode_info import MERGED, Metric, ModeInfo
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import check_data, check_wishes
@@ -54,6 +54,6 @@ INFO: Final = ModeInfo(
     check_start="murmura.swarm.gossip.start:check_start",
     options={
         "consensus": "write the mean of the neighbours' newest models and our own instead of our own",
-        **MERGED,
+        **EXPORT_OPTIONS,
     },
 )

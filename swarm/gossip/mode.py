@@ -72,6 +72,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             hooks=GossipHooks(
                 trained=self._trained,
                 evaluated=self._evaluated,
+                retain=self._retain,
                 averaged=self._averaged,
                 rolled_back=self._rolled_back,
                 stepped=functools.partial(self._stepped, resources),
@@ -173,6 +174,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write this peer's model, or the mean of the neighbourhood's."""
+        if options.get("best"):
+            return await self._write_best(path, options)
         peer, models = self._peer, self._model
         if peer is None or models is None:
             raise ExportRefusedError("this node has not begun to train yet")
@@ -190,8 +193,5 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             )
 
         return await self._write(
-            *(path, mean),
-            step=models.learner.trained,
-            merge=bool(options.get("merged")),
-            models=len(found),
+            path, mean, options, step=models.learner.trained, models=len(found)
         )

@@ -36,6 +36,8 @@ class Models:
     def __init__(self, learner: Learner, spec: GossipSpec) -> None:
         self.learner = learner
         self.spec = spec
+        self.training_seconds = 0.0
+        """Wall time of this process's training steps, without evaluation."""
         self.table = Table.of_shapes(
             (piece.name, piece.shape) for piece in learner.hosted.layout.pieces
         )

@@ -10,6 +10,7 @@ import functools
 import itertools
 import logging
 import random
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -64,6 +65,7 @@ from murmura.protocols.gossip.messages import (
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.protocols.validation import Validation
 from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
@@ -246,11 +248,20 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     def _train_and_look(self) -> tuple[TrainedBatch, Evaluation | None]:
         """On the compute thread."""
         learner = self._models.learner
+        started_s = time.perf_counter()
         trained = learner.train_batch()
+        self._models.training_seconds += time.perf_counter() - started_s
         every = self._evaluate_every
         last = learner.trained >= self._context.run.training.steps
         due = trained.finite and every and (last or learner.trained % every == 0)
-        return trained, learner.evaluate(writes=True) if due else None
+        return trained, self._evaluate(writes=True) if due else None
+
+    def _evaluate(self, *, writes: bool = False) -> Evaluation:
+        """On the compute thread."""
+        learner = self._models.learner
+        evaluation = learner.evaluate(writes=writes)
+        self._hooks.retain(Validation(learner.trained, evaluation.loss), learner.flat)
+        return evaluation
 
     async def _adopt(self, vector: Tensor, trained: int) -> None:
         self._hooks.evaluated(await self._compute.run_own(self._adopt_and_look, vector, trained))
@@ -260,7 +271,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     def _adopt_and_look(self, vector: Tensor, trained: int) -> Evaluation:
         """On the compute thread."""
         self._models.adopt(vector, trained)
-        return self._models.learner.evaluate(writes=True)
+        return self._evaluate(writes=True)
 
     async def _take_snapshot(self, sequence: int) -> None:
         vector = await self._compute.run_own(self._models.copy)
@@ -284,7 +295,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         if self.divergence.halted:
             learner.trained = self.core.status.trained
         elif self.core.finished:  # the last step failed, so this is the final model
-            self._hooks.evaluated(await self._compute.run_own(learner.evaluate))
+            self._hooks.evaluated(await self._compute.run_own(self._evaluate))
             await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
 

@@ -9,19 +9,11 @@ from typing import Any
 from torch import Tensor
 
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
-from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.state.export import write_tensors
+from murmura.swarm.mode_info import EXPORT_DTYPES
+from murmura.swarm.state.export import describe, write_tensors
 
-
-def describe(run: RunSpec, step: int) -> dict[str, Any]:
-    """Return the metadata of every export, from which the model can be built without the run."""
-    return {
-        "model": encode(run.model),
-        "run": run.name,
-        "run_id": str(run.run_id),
-        "step": min(step, run.training.steps),  # retries of the final round count past the end
-    }
+__all__ = ["describe", "save_model"]
 
 
 def save_model(
@@ -37,12 +29,22 @@ def save_model(
 
     Args:
       merge: write the whole model also where adapters are trained.
+      dtype: one of `EXPORT_DTYPES`, or empty for the run's default.
     """
+    if dtype and dtype not in EXPORT_DTYPES:
+        raise DataError(f"the dtype must be one of {', '.join(EXPORT_DTYPES)}")
     if isinstance(run.model, HuggingFaceSpec):
         from murmura.swarm.huggingface.saving import save_folder
 
         turns = run.data.turns if isinstance(run.data, ChatsSpec) else None
-        return save_folder(path, run.model, parameters, about, merge=merge, turns=turns)
+        return save_folder(
+            path, run.model, parameters, about, merge=merge, turns=turns, dtype=dtype, data=run.data
+        )
     if merge:
         raise DataError("this run trains the whole model: there is nothing to merge")
+    if dtype and any(str(tensor.dtype) != f"torch.{dtype}" for tensor in parameters.values()):
+        raise DataError(
+            f"only Hugging Face models can be converted to {dtype}; built-in models are exported"
+            " in the dtype that they were trained in"
+        )
     return write_tensors(path, parameters, about)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -11,14 +12,20 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.hosting.module import PARAMETERS
+from murmura.protocols.run import RunSpec
+from murmura.protocols.validation import Validation
 from murmura.swarm.learner.saving import describe, save_model
+from murmura.swarm.pipeline.best import wire_name
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.parts import part_name, stage_specs
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.resources import Resources
-from murmura.swarm.state.export import export_model
+from murmura.swarm.state.best import BestStore
+from murmura.swarm.state.best_files import BestPart
+from murmura.swarm.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.state.export import check_stages
+from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.state.stored_model import StoredModel, parameters_of
 from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 20
@@ -26,7 +33,7 @@ _TRIES: Final = 20
 
 
 async def export_run(
-    peer: PipelinePeer, resources: Resources, path: Path, *, merge: bool = False
+    peer: PipelinePeer, resources: Resources, path: Path, *, merge: bool = False, dtype: str = ""
 ) -> dict[str, Any]:
     """Write the model as people keep it. Raises FetchError, and OSError and DataError from writing.
 
@@ -41,19 +48,61 @@ async def export_run(
             problem = str(error)
             await trio.sleep(0.25)
             continue
-        size_bytes = await resources.codec.run_own(
-            partial(_write, path, peer.run_spec, step, gathered, merge=merge)
-        )
-        return {"path": str(path), "step": step, "bytes": size_bytes}
+        write = partial(_write, path, peer.run_spec, merge=merge, dtype=dtype)
+        return await resources.codec.run_own(write, StoredModel(step, gathered))
     raise FetchError(f"the model could not be gathered: {problem}")
 
 
+async def export_best(
+    peer: PipelinePeer,
+    resources: Resources,
+    store: BestStore,
+    path: Path,
+    *,
+    merge: bool,
+    dtype: str,
+) -> dict[str, Any]:
+    """Write the model with the lowest validation loss. Raises what `export_run` raises."""
+    if (best := store.history.best) is None:
+        raise FetchError("no model has been evaluated yet")
+    pipeline, about = pipeline_of(peer.run_spec), {"validation_loss": best.loss}
+    if best.step == pipeline.steps:
+        return await export_run(peer, resources, path, merge=merge, dtype=dtype) | about
+    parameters: dict[str, Tensor] = {}
+    for stage in range(pipeline.stages):
+        parameters |= await _best_stage(peer, resources, store, stage, best)
+    write = partial(_write, path, peer.run_spec, merge=merge, dtype=dtype)
+    return await resources.codec.run_own(write, StoredModel(best.step, parameters, about))
+
+
+async def _best_stage(
+    peer: PipelinePeer, resources: Resources, store: BestStore, stage: int, best: Validation
+) -> Mapping[str, Tensor]:
+    part = BestPart(part_name(stage), best)
+    with suppress(CheckpointRefusedError):
+        return await trio.to_thread.run_sync(store.load, part)
+    specs = await resources.compute.run_own(
+        lambda: expected_specs(HostedStage(peer.run_spec, stage).parameters())
+    )
+    # A member that has since moved to another stage may be the only one that retains this one.
+    members = sorted(peer.ledger.view.members, key=lambda member: member.stage != stage)
+    fetch = Fetch(resources.caller, resources.codec, specs, part=wire_name(part), version=best.step)
+    try:
+        return (await fetch.run([m.peer for m in members if m.peer != peer.me])).tensors
+    except FetchError as error:
+        raise FetchError(
+            f"no member supplied stage {stage} of step {best.step}, the best that this node has"
+            f" seen; its hosts may have left, or this node joined after a better step ({error})"
+        ) from error
+
+
 def _write(
-    path: Path, run: RunSpec, step: int, parameters: Mapping[str, Tensor], *, merge: bool
-) -> int:
-    if merge or isinstance(run.model, HuggingFaceSpec):
-        return save_model(path, run, parameters, describe(run, step), merge=merge)
-    return export_model(path, run, step=step, stages=[parameters])
+    path: Path, run: RunSpec, model: StoredModel, *, merge: bool, dtype: str
+) -> dict[str, Any]:
+    check_stages(run, model.parameters)
+    about = describe(run, model.step) | dict(model.about)
+    size_bytes = save_model(path, run, model.parameters, about, merge=merge, dtype=dtype)
+    return {"path": str(path), "step": model.step, **model.about, "bytes": size_bytes}
 
 
 async def _gather(peer: PipelinePeer, resources: Resources) -> tuple[int, dict[str, Tensor]]:
@@ -62,13 +111,7 @@ async def _gather(peer: PipelinePeer, resources: Resources) -> tuple[int, dict[s
     record = peer.ledger.record
     step = record.step if record is not None else 0
     for stage in range(pipeline_of(peer.run_spec).stages):
-        tensors = await _stage_tensors(peer, resources, stage, step)
-        prefix = f"{PARAMETERS}/"
-        parameters |= {
-            name.removeprefix(prefix): tensor
-            for name, tensor in tensors.items()
-            if name.startswith(prefix)
-        }
+        parameters |= parameters_of(await _stage_tensors(peer, resources, stage, step))
     return step, parameters
 
 

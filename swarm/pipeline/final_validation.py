@@ -14,7 +14,9 @@ from typing import Final
 import trio
 
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.validation import Validation
 from murmura.swarm.calls import CALL_FAILURES, Refusal
+from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.pipeline.peer import PipelinePeer
 
 log = logging.getLogger(__name__)
@@ -33,16 +35,19 @@ class FinalValidation:
         """A result is still expected soon."""
         self.loss: float | None = None
 
-    async def run(self, peer: PipelinePeer, rng: random.Random) -> None:
+    async def run(self, peer: PipelinePeer, rng: random.Random, keeper: CheckpointStore) -> None:
         """Wait for the last step, then evaluate on random routes until one succeeds."""
         if not self.pending:
             return
         await self.due.wait()
         for attempt in itertools.count(1):
             self.loss = await _evaluate(peer, rng)
-            self.pending = self.loss is None and attempt < _PENDING_ATTEMPTS
             if self.loss is not None:
+                keeper.best.record(Validation(peer.run_spec.training.steps, self.loss))
+                await keeper.save_best()
+                self.pending = False
                 return
+            self.pending = attempt < _PENDING_ATTEMPTS
             await trio.sleep(min(attempt * _PAUSE_S, _PAUSE_MAX_S))
 
 

@@ -12,6 +12,8 @@ from murmura.swarm.state.part import Part
 if TYPE_CHECKING:
     from torch import Tensor
 
+    from murmura.swarm.pipeline.hosted_stage import HostedStage
+
 
 async def _nothing(part: Part) -> None:
     pass
@@ -36,3 +38,7 @@ class PeerHooks:
     """The stage has reached a version. May wait, for the compute thread only; the next step is applied afterwards."""
     on_disk: Callable[[int, Record], Awaitable[Mapping[str, Tensor] | None]] = _nowhere
     """Returns the state of a stage after the step of a record, if this node has written it. May wait."""
+    before_step: Callable[[HostedStage, Record], None] = lambda hosted, record: None
+    """Called on the compute thread, just before the record's step changes the parameters."""
+    best_part: Callable[[str], Part | None] = lambda name: None
+    """Returns a retained stage of the best model, by its name in the `state` service."""

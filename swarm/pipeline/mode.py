@@ -24,8 +24,9 @@ from murmura.protocols.schema import encode
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
 from murmura.swarm.pipeline.data import load_dataset
-from murmura.swarm.pipeline.export import export_run
+from murmura.swarm.pipeline.export import export_best, export_run
 from murmura.swarm.pipeline.final_validation import FinalValidation
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.info import JOURNAL, MODE
@@ -226,6 +227,7 @@ class PipelineMode:
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
             resting=ledger is not None and self._waits_to_begin(ledger),
+            diverged=bool(diverged),
             problems=tuple(
                 filter(
                     None,
@@ -302,8 +304,12 @@ class PipelineMode:
         peer, resources = self._peer, self._resources
         if peer is None or resources is None:
             raise ExportRefusedError("this node has not begun to train yet")
+        merge, dtype = bool(options.get("merged")), str(options.get("dtype", ""))
         try:
-            return await export_run(peer, resources, path, merge=bool(options.get("merged")))
+            if options.get("best"):
+                store = self._context.keeper.best
+                return await export_best(peer, resources, store, path, merge=merge, dtype=dtype)
+            return await export_run(peer, resources, path, merge=merge, dtype=dtype)
         except FetchError as error:
             raise ExportRefusedError(f"nothing was written to {path}: {error}") from error
 
@@ -347,6 +353,8 @@ class PipelineMode:
             refuses_work=self._context.refuses_work,
             stepped=self._stepped,
             on_disk=self._on_disk,
+            before_step=functools.partial(retain_stage, self._context.keeper.best),
+            best_part=functools.partial(served_part, self._context.keeper.best),
         )
 
     async def _on_disk(self, stage: int, record: Record) -> Mapping[str, Tensor] | None:
@@ -435,7 +443,7 @@ class PipelineMode:
             log.error("does not train: %s", error)
             return
         peer.train_on(dataset)
-        await self._final.run(peer, self._context.rng)
+        await self._final.run(peer, self._context.rng, self._context.keeper)
 
     def _syncing(self, reason: str) -> None:
         """Called when a stage's state is to be loaded, and when this node has been expelled."""
@@ -471,7 +479,17 @@ class PipelineMode:
             self._steps_lately.pop(record.step - _STEPS_LATELY, None)
             if record.held_out_loss is not None:
                 self._held_out = record.held_out_loss
+        self._record_validation(record)
         self._write_down(record)
+
+    def _record_validation(self, record: Record) -> None:
+        store = self._context.keeper.best
+        # Members agree on the best step only if all forget the steps that were rolled back.
+        is_current = self._peer is not None and self._peer.ledger.record == record
+        if is_current and not record.commits_step:
+            store.rewind(record.step)
+        if (validation := validation_of(record)) is not None:
+            store.record(validation)
 
     def _is_in(self, record: Record, came_with: Record) -> None:
         """We are in the run. If it is another history than our disk's, nothing there may ever be taken for a part of it."""

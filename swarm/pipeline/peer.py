@@ -80,6 +80,7 @@ from murmura.protocols.pipeline.trainer_events import (
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
+from murmura.protocols.state_calls import StateCall, state_call_untrusted
 from murmura.swarm.calls import (
     Answer,
     Caller,
@@ -87,9 +88,10 @@ from murmura.swarm.calls import (
     Incoming,
     Refusal,
 )
-from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.best import BEST_PREFIX
 from murmura.swarm.pipeline.committing import Committing
 from murmura.swarm.pipeline.doubts import Doubts
 from murmura.swarm.pipeline.farewell import Farewell
@@ -238,6 +240,7 @@ class PipelinePeer:
             rng=random.Random(rng.getrandbits(64)),
             initial=initial.tensors if initial is not None else None,
         )
+        self._best_snapshots = Snapshots(hooks.best_part, codec, codec)
         self.initial = initial
         if initial is not None:
             initial.members = self._other_members
@@ -316,7 +319,7 @@ class PipelinePeer:
             finally:
                 self._over = True
 
-    def train_on(self, dataset: Dataset) -> None:
+    def train_on(self, dataset: Sampler) -> None:
         """Begin to train: from now on leases are asked for."""
         self.shell.dataset = dataset
         self.trainer.paused = False
@@ -387,9 +390,11 @@ class PipelinePeer:
         return await self.host.answer(incoming)
 
     async def answer_state(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `state` service: of our stage, or of the checkpoint that the run begins from."""
+        """Answer one call of the `state` service: for our stage, the best model or the initial checkpoint."""
         if self.initial is not None and self.initial.is_asked(incoming.message):
             return await self.initial.snapshots.answer(incoming)
+        if state_call_untrusted(StateCall, incoming.message).part.startswith(BEST_PREFIX):
+            return await self._best_snapshots.answer(incoming)
         return await self.snapshots.answer(incoming)
 
     async def answer_start(self, incoming: Incoming) -> Answer:

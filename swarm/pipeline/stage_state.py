@@ -315,9 +315,13 @@ class StageState:
             [stage.squared_norm for stage in record.stages],
             clip_norm=self._run_spec.optimizer.clip_norm,
         )
-        apply = functools.partial(host.stage.apply_step, clip_scale=scale, step=record.step - 1)
+
+        def apply() -> None:
+            self._hooks.before_step(host.stage, record)
+            host.stage.apply_step(reduced.mean, clip_scale=scale, step=record.step - 1)
+
         try:
-            await self._compute.run_own(apply, reduced.mean)
+            await self._compute.run_own(apply)
         except NonFiniteError as error:
             self.diverged = str(error)
             log.error("step not applied, its numbers have diverged: step=%d %s", record.step, error)

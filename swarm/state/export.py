@@ -15,7 +15,7 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save
 from torch import Tensor, nn
 
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.text import END_OF_FILE
@@ -29,6 +29,16 @@ _METADATA: Final = "murmura"
 
 class ExportError(Exception):
     """The file is not a model we wrote, or the parameters are not those of a whole model."""
+
+
+def describe(run: RunSpec, step: int) -> dict[str, Any]:
+    """Return the metadata of every export, from which the model can be built without the run."""
+    return {
+        "model": encode(run.model),
+        "run": run.name,
+        "run_id": str(run.run_id),
+        "step": min(step, run.training.steps),  # retries of the final round count past the end
+    }
 
 
 def export_model(
@@ -45,11 +55,15 @@ def export_model(
     parameters: dict[str, Tensor] = {}
     for stage in stages:
         parameters |= stage
-    model = run.model
-    assert isinstance(model, LayeredModelSpec)
-    check_parameters(build_stage(model, 1, 0, 0), parameters)
-    about = {"model": encode(model), "run": run.name, "run_id": str(run.run_id), "step": step}
-    return write_tensors(path, parameters, about)
+    check_stages(run, parameters)
+    return write_tensors(path, parameters, describe(run, step))
+
+
+def check_stages(run: RunSpec, parameters: Mapping[str, Tensor]) -> None:
+    """Raise ExportError unless the stages' parameters add up to the run's built-in model."""
+    if not isinstance(run.model, HuggingFaceSpec):
+        assert isinstance(run.model, LayeredModelSpec)
+        check_parameters(build_stage(run.model, 1, 0, 0), parameters)
 
 
 def write_tensors(path: Path, tensors: Mapping[str, Tensor], about: Mapping[str, Any]) -> int:

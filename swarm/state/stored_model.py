@@ -35,9 +35,14 @@ class PartsMissingError(ExportError):
 
 def load_parameters(checkpoint: Checkpoint) -> dict[str, Tensor]:
     """Return a checkpoint's parameters, without optimizer state. Raises CheckpointRefusedError."""
+    return parameters_of(load_checkpoint(checkpoint, None))
+
+
+def parameters_of(state: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return the parameters in a part's state, under their names in the module."""
     prefix = f"{PARAMETERS}/"
     return {
         name.removeprefix(prefix): tensor
-        for name, tensor in load_checkpoint(checkpoint, None).items()
+        for name, tensor in state.items()
         if name.startswith(prefix)
     }

@@ -6,6 +6,7 @@ names, find members, train until the run is over, and leave. A mode adds what it
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
@@ -21,6 +22,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
+from murmura.protocols.validation import Validation
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import describe_device, find_device
@@ -30,9 +32,10 @@ from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.learner.share import DataShare, claim_of
 from murmura.swarm.learner.task import Batches, Evaluation, Task, open_task
-from murmura.swarm.mode import Progress, RunContext
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.initial import InitialState, StartMisfitError
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
@@ -51,6 +54,7 @@ class HasLearner(Protocol):
     """A peer's model, as its mode keeps it."""
 
     learner: Learner
+    training_seconds: float
 
 
 class Peer(Protocol):
@@ -194,7 +198,26 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._problem = f"start: {error}" if isinstance(error, StartMisfitError) else str(error)
             log.error("does not train: %s", error)
             return False
+        if self._run.training.evaluate_every and self._step == self._run.first_step:
+            self._context.life.needs_state(self.name, "evaluating the initial model")
+            learner = self._model.learner
+            self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
         return True
+
+    def _evaluate_initial(self, learner: Learner) -> Evaluation:
+        """On the compute thread."""
+        evaluation = learner.evaluate()
+        self._retain(Validation(self._run.first_step, evaluation.loss), learner.flat)
+        return evaluation
+
+    def _retain(self, validation: Validation, parameters: Tensor) -> None:
+        """Record an evaluation, and copy its parameters (n,) if it is the best. On the compute thread."""
+
+        def copy() -> Mapping[str, Tensor]:
+            assert self._model is not None
+            return self._model.learner.hosted.layout.views(parameters.detach().to("cpu", copy=True))
+
+        self._context.keeper.best.retain(BestPart(WHOLE_MODEL, validation), copy)
 
     async def _begin_from_start(
         self,
@@ -271,11 +294,14 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     def progress(self) -> Progress:
         start = self._initial.problem if self._initial is not None else ""
+        divergence = (
+            self._peer.divergence.problem if self._peer is not None else "",
+            self._evaluation.problem if self._evaluation and self._run_batch is None else "",
+        )
         problems = (
             self._problem,
             start and f"the checkpoint that the run begins from: {start}",
-            self._peer.divergence.problem if self._peer is not None else "",
-            self._evaluation.problem if self._evaluation and self._run_batch is None else "",
+            *divergence,
         )
         halted = self._peer is not None and self._peer.divergence.halted
         return Progress(
@@ -290,6 +316,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             peers=len(self._claims) + 1,
             waiting_for=HALTED if halted else self._waiting_for(),
             problems=tuple(filter(None, problems)),
+            diverged=any(divergence),
         )
 
     def detail(self) -> dict[str, Any]:
@@ -299,21 +326,31 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             "sample": self._sample,
             "partition": self._share.partition if self._share is not None else None,
             "data_problem": self._problem or None,
+            "training_seconds": round(self._model.training_seconds, 4) if self._model else 0.0,
         }
+
+    async def _write_best(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Write the model with the lowest validation loss. Raises CheckpointRefusedError."""
+        store = self._context.keeper.best
+        if (best := store.history.best) is None:
+            raise ExportRefusedError("no model has been evaluated yet")
+        load = functools.partial(store.load, BestPart(WHOLE_MODEL, best))
+        return await self._write(path, load, options, step=best.step, validation_loss=best.loss)
 
     async def _write(
         self,
         path: Path,
         tensors: Callable[[], Mapping[str, Tensor]],
+        options: Mapping[str, Any],
         *,
         step: int,
-        merge: bool = False,
         **about: Any,
     ) -> dict[str, Any]:
         """Write a model for `murmura export`; `tensors` is called in a thread."""
         about = describe(self._run, step) | about
+        merge, dtype = bool(options.get("merged")), str(options.get("dtype", ""))
         size_bytes = await trio.to_thread.run_sync(
-            lambda: save_model(path, self._run, tensors(), about, merge=merge)
+            lambda: save_model(path, self._run, tensors(), about, merge=merge, dtype=dtype)
         )
         return {"path": str(path), **about, "bytes": size_bytes}
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar, assert_never
 
 import trio
+from torch import Tensor
 
 from murmura.protocols.core import (
     Blame,
@@ -22,6 +23,7 @@ from murmura.protocols.core import (
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
+from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming, WireTensor
 from murmura.swarm.driver import Driver
 from murmura.swarm.learner.task import Evaluation
@@ -46,6 +48,8 @@ class Hooks:
     look: Callable[[], None]
     """Other members are wanted: ask the directory soon."""
     left: Callable[[], None]
+    retain: Callable[[Validation, Tensor], None] = lambda validation, parameters: None
+    """Called on the compute thread with the parameters (n,) just evaluated, before they change."""
 
 
 class WholeModelPeer(Generic[EventT, EffectT]):

@@ -6,9 +6,18 @@ from typing import Any
 
 import trio
 
+from murmura.protocols.ids import RunID
+from murmura.swarm.state.best import BestStore
+
 
 class NothingKept:
     enabled = False
+
+    def __init__(self) -> None:
+        self.best = BestStore(None, RunID(bytes(32)))
+
+    async def save_best(self) -> None:
+        await trio.lowlevel.checkpoint()
 
     async def offer(self, part: object, compute: object, **options: bool) -> None:
         await trio.lowlevel.checkpoint()

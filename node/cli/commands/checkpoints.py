@@ -17,6 +17,7 @@ from murmura.node.errors import NodeError
 from murmura.node.host.clock import unix_s
 from murmura.node.modes import info_of
 from murmura.node.run.disk import checkpoint_bytes, checkpoint_folders
+from murmura.node.run.export_options import check_options
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
 from murmura.protocols.errors import RemoteProtocolError
@@ -24,6 +25,9 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, StartSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown
+from murmura.protocols.validation import Validation, ValidationHistory
+from murmura.swarm.mode_info import EXPORT_DTYPES
+from murmura.swarm.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.state.checkpoint import (
     FOLDER,
     WHOLE,
@@ -45,6 +49,9 @@ class _RunHere:
     spec: RunSpec | None
     checkpoints: list[Checkpoint]
     refused: list[Refused]
+    best: dict[BestPart, Checkpoint]
+    best_refused: list[Refused]
+    history: ValidationHistory
 
 
 @click.group()
@@ -59,6 +66,14 @@ also_option = click.option(
     metavar="DIR",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="State directory of another node of the run, for the parts that it holds. Repeatable.",
+)
+best_option = click.option(
+    "--best", is_flag=True, help="Write the model with the lowest validation loss, not the newest."
+)
+dtype_option = click.option(
+    "--dtype",
+    type=click.Choice(EXPORT_DTYPES),
+    help="For Hugging Face models: the data type of the exported weights.",
 )
 merged_option = click.option(
     "--merged", is_flag=True, help="For LoRA runs: merge the adapters into the base model."
@@ -79,6 +94,9 @@ def list_command(
 ) -> None:
     """List the checkpoints of every run, newest first. Use `verify` to check their contents.
 
+    Each row has the latest validation loss at or before its step. The models retained for
+    `murmura export --best` come last, and the lowest loss is marked `best`.
+
     For each run, also print a `[start]` table for its newest complete step. Add it to a run file to
     start a new run from that checkpoint. In moe runs, checkpoints written by
     `murmura export --checkpoint` are marked as gathered.
@@ -90,18 +108,28 @@ def list_command(
         for run in runs
         for checkpoint in sorted(run.checkpoints, key=lambda c: -c.manifest.written_unix_s)
     ]
-    refused = [_refused_row(item) for run in runs for item in run.refused]
+    best = [_row(run, c, part.validation) for run in runs for part, c in run.best.items()]
+    refused = [_refused_row(item) for run in runs for item in run.refused + run.best_refused]
     if as_json:
         listed = [encode(start) for start in starts]
-        print_json({"schema_version": 1, "checkpoints": rows, "starts": listed, "refused": refused})
+        print_json(
+            {
+                "schema_version": 1,
+                "checkpoints": rows,
+                "best": best,
+                "starts": listed,
+                "refused": refused,
+            }
+        )
         return
+    rows += best
     runs_wide = max((len(shown(row["run"] or "")) for row in rows), default=0)
     parts_wide = max((len(row["part"]) for row in rows), default=0)
     for row in rows:
         click.echo(
             f"{row['run_id'][:8]}  {shown(row['run'] or ''):<{runs_wide}}  {row['part']:<{parts_wide}}"
             f"  step {row['step']:<8} {row['bytes']:>14,} B  {duration(row['age_seconds'])} old"
-            f"{'  gathered' if row['gathered'] else ''}  sha256 {row['sha256']}"
+            f"{'  gathered' if row['gathered'] else ''}{_loss_text(row)}  sha256 {row['sha256']}"
         )
     for row in refused:
         click.echo(f"refused: {row['path']}: {row['reason']}", err=True)
@@ -112,6 +140,13 @@ def list_command(
         if start.run not in told:
             click.echo(start_table(encode(start)))
         told.add(start.run)
+
+
+def _loss_text(row: dict[str, Any]) -> str:
+    if row["validation_loss"] is None:
+        return ""
+    when = "" if row["validation_step"] == row["step"] else f" at step {row['validation_step']}"
+    return f"  validation loss {row['validation_loss']:.4g}{when}{'  best' if row['best'] else ''}"
 
 
 def _starts(runs: list[_RunHere]) -> list[StartSpec]:
@@ -136,14 +171,15 @@ def verify_command(
     good: list[dict[str, Any]] = []
     bad: list[dict[str, Any]] = []
     for run in _runs(state_dir, runtime_dir, config_file):
-        bad += [_refused_row(item) for item in run.refused]
-        for checkpoint in run.checkpoints:
+        bad += [_refused_row(item) for item in run.refused + run.best_refused]
+        losses = {checkpoint: part.validation for part, checkpoint in run.best.items()}
+        for checkpoint in (*run.checkpoints, *losses):
             try:
                 verify(checkpoint)
             except CheckpointRefusedError as error:
                 bad.append(_refused_row(Refused(checkpoint.manifest_file, str(error))))
             else:
-                good.append(_row(run, checkpoint))
+                good.append(_row(run, checkpoint, losses.get(checkpoint)))
     if as_json:
         print_json({"schema_version": 1, "verified": good, "refused": bad})
     else:
@@ -159,7 +195,9 @@ def verify_command(
 @click.option(
     "--step", type=click.IntRange(0), help="The step to export. Default: the newest complete one."
 )
+@best_option
 @merged_option
+@dtype_option
 @also_option
 @json_option
 @node_options
@@ -168,7 +206,9 @@ def export_command(
     path: Path,
     run_id: str,
     step: int | None,
+    best: bool,
     merged: bool,
+    dtype: str | None,
     folders: tuple[Path, ...],
     as_json: bool,
     state_dir: str | None,
@@ -176,10 +216,11 @@ def export_command(
     config_file: str | None,
 ) -> None:
     """Write the model of a checkpoint to PATH, in the same format as `murmura export`."""
+    if best and step is not None:
+        raise click.UsageError("--best and --step cannot be combined")
     runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
-    facts = _export(
-        path, [run for run in runs if str(run.run_id).startswith(run_id)], step, merge=merged
-    )
+    runs = [run for run in runs if str(run.run_id).startswith(run_id)]
+    facts = _export(path, runs, step, merge=merged, best=best, dtype=dtype or "")
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:
@@ -194,19 +235,28 @@ def export_last_run(
     runtime_dir: str | None,
     config_file: str | None,
     also: Sequence[Path] = (),
+    best: bool = False,
+    dtype: str = "",
 ) -> dict[str, Any] | None:
     """Export the last run of a stopped node, or return None if it has no checkpoint. Raises NodeError."""
     last = last_run_of(paths_of(state_dir, runtime_dir, config_file))
     runs = [r for r in _runs(state_dir, runtime_dir, config_file, also=also) if r.run_id == last]
-    if not any(run.checkpoints for run in runs):
+    if not any(run.checkpoints or run.best for run in runs):
         return None
-    return _export(path, runs, None, merge=merge, final=True)
+    return _export(path, runs, None, merge=merge, best=best, dtype=dtype, final=True)
 
 
 def _export(
-    path: Path, runs: list[_RunHere], step: int | None, *, merge: bool, final: bool = False
+    path: Path,
+    runs: list[_RunHere],
+    step: int | None,
+    *,
+    merge: bool,
+    best: bool,
+    dtype: str,
+    final: bool = False,
 ) -> dict[str, Any]:
-    stored = {run.run_id for run in runs if run.checkpoints}
+    stored = {run.run_id for run in runs if run.checkpoints or run.best}
     # This node's copy of a run wins: it says where the base model is on this machine.
     specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
     if len(specs) != 1:
@@ -216,20 +266,36 @@ def _export(
             "choose one with `murmura checkpoints export PATH --run-id ID`",
         )
     (spec,) = specs.values()
+    from murmura.node.run.best_export import export_best
     from murmura.node.run.checkpoint_export import export_checkpoints  # loads torch
 
     runs = [run for run in runs if run.run_id in specs]
     found = [checkpoint for run in runs for checkpoint in run.checkpoints]
-    refused = [item for run in runs for item in run.refused]
-    facts = export_checkpoints(
-        path, spec, found, step=step, merge=merge, final=final, refused=refused
-    )
-    if step is None and facts["step"] < spec.training.steps:
+    histories = [run.history for run in runs]
+    if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
         click.echo(
-            f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
-            " `murmura run` resumes the run or catches up with its peers",
+            f"training diverged at step {min(diverged):,}, so its checkpoints may be poor; start a"
+            " new run with a lower learning rate or with gradient clipping",
             err=True,
         )
+    if best:
+        check_options(spec.mode, ["best"])
+        retained = {part: c for run in reversed(runs) for part, c in run.best.items()}
+        facts = export_best(path, spec, retained, histories, found, merge=merge, dtype=dtype)
+        warnings = facts.pop("warnings")
+    else:
+        refused = [item for run in runs for item in run.refused]
+        facts = export_checkpoints(
+            path, spec, found, step=step, merge=merge, dtype=dtype, final=final, refused=refused
+        )
+        warnings = list(histories[0].until(facts["step"]).warnings)
+    if not (best or diverged) and step is None and facts["step"] < spec.training.steps:
+        warnings.append(
+            f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
+            " `murmura run` resumes the run or catches up with its peers"
+        )
+    for warning in warnings:
+        click.echo(warning, err=True)
     return facts
 
 
@@ -302,7 +368,11 @@ def _runs(
             continue
         found, refused = scan(folder / FOLDER, run_id)
         whole, odd = scan(folder / WHOLE, run_id)
-        yield _RunHere(run_id, folder, _spec(folder, run_id), found + whole, refused + odd)
+        best, best_refused = scan_best(folder / FOLDER, run_id)
+        spec, history = _spec(folder, run_id), read_history(folder / FOLDER)
+        yield _RunHere(
+            run_id, folder, spec, found + whole, refused + odd, best, best_refused, history
+        )
 
 
 def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
@@ -313,8 +383,12 @@ def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
         return None
 
 
-def _row(run: _RunHere, checkpoint: Checkpoint) -> dict[str, Any]:
+def _row(
+    run: _RunHere, checkpoint: Checkpoint, measured: Validation | None = None
+) -> dict[str, Any]:
+    """Describe a checkpoint. `measured` is the evaluation of exactly its parameters, if known."""
     manifest = checkpoint.manifest
+    validation = measured or run.history.latest_at(manifest.version)
     return {
         "run": run.spec.name if run.spec is not None else None,
         "run_id": str(run.run_id),
@@ -327,7 +401,18 @@ def _row(run: _RunHere, checkpoint: Checkpoint) -> dict[str, Any]:
         "sha256": manifest.sha256,
         "path": str(checkpoint.file),
         "gathered": checkpoint.folder.parent.name == WHOLE,
+        "validation_loss": validation.loss if validation else None,
+        "validation_step": validation.step if validation else None,
+        "best": _is_best(run, checkpoint),
     }
+
+
+def _is_best(run: _RunHere, checkpoint: Checkpoint) -> bool:
+    if (best := run.history.best) is None:
+        return False
+    # A pipeline's final model has no copy among the best checkpoints.
+    copies = [c for part, c in run.best.items() if part.validation == best]
+    return checkpoint in copies if copies else checkpoint.manifest.version == best.step
 
 
 def _refused_row(refused: Refused) -> dict[str, Any]:

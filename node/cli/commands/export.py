@@ -6,7 +6,13 @@ from pathlib import Path
 
 import click
 
-from murmura.node.cli.commands.checkpoints import also_option, export_last_run, merged_option
+from murmura.node.cli.commands.checkpoints import (
+    also_option,
+    best_option,
+    dtype_option,
+    export_last_run,
+    merged_option,
+)
 from murmura.node.cli.options import connect, json_option, node_options, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NotRunningError
@@ -27,7 +33,9 @@ _EXPORT_S = 600.0
     is_flag=True,
     help="For gossip runs: write the mean of this node's model and its neighbours' newest models.",
 )
+@best_option
 @merged_option
+@dtype_option
 @also_option
 @json_option
 @node_options
@@ -36,7 +44,9 @@ def command(
     path: Path,
     checkpoint: bool,
     consensus: bool,
+    best: bool,
     merged: bool,
+    dtype: str | None,
     folders: tuple[Path, ...],
     as_json: bool,
     state_dir: str | None,
@@ -51,8 +61,16 @@ def command(
     A running node gathers stages or experts from its peers. If no node is running, the model is read
     from the last run's checkpoints, and the command fails if parts of it are on other machines.
     """
-    flags = {"checkpoint": checkpoint, "consensus": consensus, "merged": merged}
-    options = {name: True for name, given in flags.items() if given}
+    if best and consensus:
+        raise click.UsageError("--best and --consensus cannot be combined")
+    flags = {
+        "checkpoint": checkpoint,
+        "consensus": consensus,
+        "merged": merged,
+        "best": best,
+        "dtype": dtype,
+    }
+    options = {name: value for name, value in flags.items() if value}
     places = {"state_dir": state_dir, "runtime_dir": runtime_dir, "config_file": config_file}
     try:
         with connect(**places) as client:
@@ -61,7 +79,9 @@ def command(
     except NotRunningError:
         if checkpoint or consensus:  # both need peers
             raise
-        found = export_last_run(path, merge=merged, also=folders, **places)
+        found = export_last_run(
+            path, merge=merged, best=best, dtype=dtype or "", also=folders, **places
+        )
         if found is None:
             raise
         answer = {"schema_version": 1, **found}

@@ -193,6 +193,12 @@ function showFigures(status, section) {
     ["peers in the run", figure(section.peers)], ["connected", figure(status.network.peers)],
     ["time left", status.run.seconds_left == null ? "–" : duration(status.run.seconds_left)],
   ];
+  if (section.best_held_out_loss != null) {
+    rows.push(
+      ["initial validation loss", figure(section.initial_held_out_loss)],
+      [`best validation loss, step ${figure(section.best_step)}`, figure(section.best_held_out_loss)],
+    );
+  }
   byId("figures").replaceChildren(...rows.map(([name, value]) => make("div", { class: "figure" }, make("b", {}, value), make("span", {}, name))));
 }
 
@@ -214,7 +220,8 @@ function showStatus(status) {
   const badge = byId("state");
   badge.textContent = `${life.state} for ${duration(life.since_seconds)}`;
   badge.className = status.healthy ? "badge good" : "badge bad";
-  showProblems(status.unhealthy_reasons);
+  showMessages("problems", status.unhealthy_reasons);
+  showMessages("warnings", section.warnings ?? []);
   showFigures(status, section);
   showSample(section.sample);
   const [map, note] = MAPS[run.mode] && section.members ? MAPS[run.mode](section, node.peer_id) : ["", "It has not begun to train yet."];
@@ -230,10 +237,10 @@ function showStatus(status) {
   byId("footer").textContent = `${node.peer_id} · murmura ${node.version} · ${status.time}`;
 }
 
-function showProblems(problems) {
-  const box = byId("problems");
-  box.hidden = !problems.length;
-  box.replaceChildren(...problems.map((problem) => make("li", {}, problem)));
+function showMessages(id, messages) {
+  const box = byId(id);
+  box.hidden = !messages.length;
+  box.replaceChildren(...messages.map((message) => make("li", {}, message)));
 }
 
 async function ask(path) {
@@ -252,7 +259,7 @@ async function turn(count) {
       const badge = byId("state");
       badge.textContent = "no answer";
       badge.className = "badge bad";
-      showProblems([error.name === "TypeError" ? "the node does not answer; what is shown is old" : error.message]);
+      showMessages("problems", [error.name === "TypeError" ? "the node does not answer; what is shown is old" : error.message]);
       wait = SLOW_MS;
       count = -1; // the curves first, once it is back
     }

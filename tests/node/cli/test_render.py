@@ -42,7 +42,7 @@ def test_what_a_model_writes_is_shown_as_text() -> None:
     report = copy.deepcopy(STATUS)
     sample = {"step": 40, "prompt": "Dear", "text": "friend,\x1b[2J \u202eolleh"}
     report["services"]["pipeline"]["sample"] = sample
-    assert r"writes     Dear | friend,\x1b[2J \u202eolleh" in status_lines(report)
+    assert r"writes     Dear | friend,\x1b[2J \u202eolleh (step 40)" in status_lines(report)
 
 
 @pytest.mark.parametrize(

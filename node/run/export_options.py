@@ -1,0 +1,26 @@
+"""Errors about the options of `murmura export`, the same for running and stopped nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from murmura.node.errors import NodeError
+from murmura.node.modes import info_of
+
+
+def check_options(mode: str, options: Iterable[str]) -> None:
+    """Raise NodeError if the mode does not support one of the options."""
+    for option in options:
+        if option not in info_of(mode).options:
+            raise NodeError(
+                f"--{option} is not supported in {mode} runs",
+                "`murmura export PATH` writes the newest model",
+            )
+
+
+def no_best_model() -> NodeError:
+    return NodeError(
+        "this node has not retained a best model",
+        "that requires checkpoints to be enabled and at least one evaluation"
+        " (training.evaluate_every); `murmura export PATH` writes the newest model",
+    )

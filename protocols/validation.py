@@ -1,0 +1,103 @@
+"""A run's validation losses: which model is the best, and whether training overfits."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Annotated, Final
+
+from murmura.protocols.schema import Natural, Size
+
+ENTRIES_MAX: Final = 1024
+_PATIENCE: Final = 3
+"""Consecutive evaluations that must be worse than the best one."""
+_RELATIVE_RISE_MIN: Final = 0.02
+_ABSOLUTE_RISE_MIN: Final = 0.01
+_NOISE_FACTOR: Final = 3.0
+"""About five standard deviations of independent noise: the best loss is itself an outlier."""
+_NOISE_WINDOW: Final = 64
+
+
+@dataclass(frozen=True, slots=True)
+class Validation:
+    """The validation loss of the model after `step` steps."""
+
+    step: Natural
+    loss: float
+
+
+@dataclass(frozen=True)
+class ValidationHistory:
+    """The evaluations that one node knows of, oldest first."""
+
+    entries: Annotated[tuple[Validation, ...], Size(0, ENTRIES_MAX)] = ()
+    diverged_at: Natural | None = None
+    """The step at which training diverged, unless it has recovered since."""
+
+    def with_entry(self, entry: Validation) -> ValidationHistory:
+        """Add a new, finite result. A full history keeps the first, the best and the newest."""
+        if not math.isfinite(entry.loss) or entry in self.entries:
+            return self
+        entries = [*self.entries, entry]
+        if len(entries) > ENTRIES_MAX:
+            del entries[2 if entries[1] == self.best else 1]
+        return replace(self, entries=tuple(entries))
+
+    def until(self, step: int) -> ValidationHistory:
+        """Drop the results after `step`."""
+        entries = tuple(entry for entry in self.entries if entry.step <= step)
+        return self if len(entries) == len(self.entries) else replace(self, entries=entries)
+
+    def latest_at(self, step: int) -> Validation | None:
+        """Return the newest result at or before `step`."""
+        return next((entry for entry in reversed(self.entries) if entry.step <= step), None)
+
+    def initial_loss(self, first_step: int) -> float | None:
+        """Return the loss before training, if this node has seen it."""
+        return self.entries[0].loss if self.entries and self.entries[0].step == first_step else None
+
+    @cached_property
+    def best(self) -> Validation | None:
+        return min(self.entries, key=lambda entry: entry.loss, default=None)
+
+    @cached_property
+    def warnings(self) -> tuple[str, ...]:
+        """The message for the operator if the run overfits."""
+        if self.best is None or not is_overfitting([entry.loss for entry in self.entries]):
+            return ()
+        best, last = self.best, self.entries[-1]
+        finding = "the model is overfitting" if best.step else "training has made the model worse"
+        return (
+            f"{finding}: validation loss rose from {best.loss:.4g} at step {best.step:,} to"
+            f" {last.loss:.4g} at step {last.step:,}; `murmura export --best PATH` writes the"
+            f" {'best' if best.step else 'untrained'} model",
+        )
+
+
+def is_overfitting(losses: Sequence[float]) -> bool:
+    """Tell whether the loss has stayed above its minimum by more than noise explains."""
+    if len(losses) <= _PATIENCE:
+        return False
+    best = min(losses)
+    rises = [loss - best for loss in losses[-_PATIENCE:]]
+    if min(rises) <= max(_RELATIVE_RISE_MIN * best, _ABSOLUTE_RISE_MIN):
+        return False
+    # The steep fall from the untrained model is not noise.
+    return statistics.median(rises) > _NOISE_FACTOR * _noise(losses[1:][-_NOISE_WINDOW:])
+
+
+def _noise(losses: Sequence[float]) -> float:
+    """Return the median absolute second difference, to which a steady trend adds nothing."""
+    triples = zip(losses, losses[1:], losses[2:], strict=False)
+    return statistics.median(abs(a - 2 * b + c) for a, b, c in triples)
+
+
+def best_model_warnings(step: int, first_step: int) -> list[str]:
+    """Return what to tell the user who exports the model of `step` as the best one."""
+    if step > first_step:
+        return []
+    model = "initial" if first_step else "untrained"
+    return [f"the best model is the {model} one of step {step:,}: this node saw no lower loss"]

@@ -1,0 +1,141 @@
+"""Retain the parameters with the lowest validation loss.
+
+A new best model stays in memory until the node writes its next checkpoint. Frequent improvements
+therefore cause one write per checkpoint, and training does not wait for the disk.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from murmura.protocols.ids import RunID
+from murmura.protocols.validation import Validation, ValidationHistory
+from murmura.swarm.state.best_files import BEST, BestPart, read_history, scan_best, write_history
+from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
+from murmura.swarm.state.part import PartFacts
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+_KEPT: Final = 2
+"""With the previous best, a pipeline has a complete model if it crashes while its stages write."""
+
+
+class BestStore:
+    """One node's validation history and best parameters. Thread-safe.
+
+    `restore`, `retain`, `flush` and `load` block, and must not run on the event loop.
+
+    Args:
+      folder: the run's checkpoint directory. With None, only the history is kept, in memory.
+    """
+
+    def __init__(self, folder: Path | None, run: RunID) -> None:
+        self._folder = folder
+        self._run = run
+        self._lock = threading.Lock()
+        """Guards the attributes. Never held during I/O or copying."""
+        self._disk_lock = threading.Lock()
+        self.clear()
+
+    def clear(self) -> None:
+        """Forget everything, because the checkpoint directory was moved away."""
+        with self._lock:
+            self.history = self._written = ValidationHistory()
+            self._pending: dict[BestPart, Mapping[str, Tensor]] = {}
+            self._stored: dict[BestPart, Checkpoint] = {}
+
+    def restore(self) -> None:
+        """Read what an earlier process wrote, unless there are results in memory already."""
+        if self._folder is None or self.history.entries:
+            return
+        history = read_history(self._folder)
+        stored, _ = scan_best(self._folder, self._run)
+        for part in reversed(stored):  # in case the history is damaged, or one write behind
+            if history.best is None or part.validation.loss < history.best.loss:
+                history = history.with_entry(part.validation)
+        with self._lock:
+            self.history = self._written = history
+            self._stored = stored
+
+    def record(self, validation: Validation) -> None:
+        with self._lock:
+            self.history = self.history.with_entry(validation)
+
+    def rewind(self, step: int) -> None:
+        """Forget the evaluations after `step`, because the run has rolled back."""
+        with self._lock:
+            self.history = self.history.until(step)
+
+    def set_diverged(self, step: int | None) -> None:
+        with self._lock:
+            self.history = replace(self.history, diverged_at=step)
+
+    def retain(self, part: BestPart, copy: Callable[[], Mapping[str, Tensor]]) -> None:
+        """Record an evaluation, and call `copy` for its parameters if it is the best one."""
+        is_best = self.history.with_entry(part.validation).best == part.validation
+        wanted = is_best and self._folder is not None and part not in self.parts
+        parameters = copy() if wanted else None
+        with self._lock:
+            self.history = self.history.with_entry(part.validation)
+            if parameters is not None:
+                self._pending = {part: parameters}
+
+    @property
+    def parts(self) -> tuple[BestPart, ...]:
+        """What `load` can return."""
+        with self._lock:
+            return (*self._pending, *self._stored)
+
+    @property
+    def dirty(self) -> bool:
+        """Whether `flush` has anything to write."""
+        return self._folder is not None and (bool(self._pending) or self.history != self._written)
+
+    def load(self, part: BestPart) -> Mapping[str, Tensor]:
+        """Return retained parameters, not to be modified. Raises CheckpointRefusedError."""
+        from murmura.swarm.state.checkpoint_tensors import load_checkpoint  # loads torch
+
+        if (parameters := self._pending.get(part)) is not None:
+            return parameters
+        with self._disk_lock:
+            if (checkpoint := self._stored.get(part)) is None:
+                raise CheckpointRefusedError(f"step {part.validation.step} is not on this node")
+            return load_checkpoint(checkpoint, None)
+
+    def flush(self, now_unix_s: float) -> None:
+        """Write the parameters, then the history that refers to them. Raises OSError."""
+        from murmura.swarm.state.checkpoint_tensors import write_checkpoint  # loads torch
+
+        if self._folder is None:
+            return
+        with self._disk_lock:
+            with self._lock:
+                history, pending = self.history, dict(self._pending)
+            for part, parameters in pending.items():
+                # With a new epoch, a repeated step does not overwrite the previous best.
+                epoch = max((c.manifest.epoch + 1 for c in self._stored.values()), default=0)
+                checkpoint = write_checkpoint(
+                    *(self._folder / BEST, self._run, part.name, part.validation.step, parameters),
+                    PartFacts(epoch=epoch, note=part.note),
+                    now_unix_s=now_unix_s,
+                )
+                with self._lock:
+                    self._stored[part] = checkpoint
+                    self._pending.pop(part, None)
+            self._prune(history)
+            write_history(self._folder, history)
+            self._written = history
+
+    def _prune(self, history: ValidationHistory) -> None:
+        stored = dict(self._stored)
+        current = [part for part in stored if part.validation in history.entries]
+        current.sort(key=lambda part: part.validation.loss)
+        for part in stored.keys() - current[:_KEPT]:
+            delete(stored[part])
+            with self._lock:
+                self._stored.pop(part, None)
