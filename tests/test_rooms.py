@@ -116,7 +116,7 @@ def test_every_imported_library_is_declared_with_version_bounds() -> None:
         declared.add(requirement.name.replace("-", "_"))
     imported = {name.partition(".")[0] for path in _modules(*ROOMS) for name in _imports(path)}
     libraries = imported - sys.stdlib_module_names - set(ROOMS)
-    distributions = {"google": "protobuf", "sklearn": "scikit_learn"}
+    distributions = {"google": "protobuf", "sklearn": "scikit_learn", "yaml": "pyyaml"}
     assert {distributions.get(name, name) for name in libraries} <= declared
 
 

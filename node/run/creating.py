@@ -75,9 +75,9 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     if len(run.canonical_bytes()) > RUN_BYTES_MAX:
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
     passes = run.training.steps * run.training.batch / per_pass
-    say(f"length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
+    say(f"Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
     if model is not None and (warning := _warning(found, model, has_weights)):
-        say(f"warning: {warning}")
+        say(f"Warning: {warning}")
     return text
 
 
@@ -89,7 +89,8 @@ def _warning(found: Survey, model: HuggingFaceSpec, has_weights: bool) -> str:
         return (
             "this model does not yet stop at its template's end-of-turn token, and with a frozen"
             ' output layer it may not learn to: add "lm_head" to model.lora.targets, or tune the'
-            " model's instruct version"
+            " model's instruct version. Export it with `murmura export PATH --merged`, because peft"
+            " takes the stop tokens of an adapter from its base model"
         )
     return ""
 

@@ -18,13 +18,13 @@ def summary_of(found: Survey) -> Iterator[str]:
     corpus = found.corpus
     lengths = corpus.training["length"]
     if corpus.is_bytes:
-        yield f"training: {lengths.sum():,} bytes"
+        yield f"Training: {lengths.sum():,} bytes"
     else:
-        yield f"training: {_sequences(len(lengths))} with {lengths.sum():,} tokens; context length {found.context:,}"
-    yield f"validation: {_validation(corpus)}"
+        yield f"Training: {_sequences(len(lengths))} with {lengths.sum():,} tokens; context length {found.context:,}"
+    yield f"Validation: {_validation(corpus)}"
     if corpus.duplicates:
-        yield f"duplicates: {_sequences(corpus.duplicates)} left out, so that none is in both training and validation data"
-    yield "example, with the learned tokens in [[ ]]:"
+        yield f"Duplicates: {_sequences(corpus.duplicates)} left out, so that none is in both training and validation data"
+    yield "Example, with the learned tokens in [[ ]]:"
     for line in _example(found).split("\n"):
         yield f"  | {shown(line.expandtabs(4))}"
 

@@ -71,7 +71,7 @@ context = {model.context}         # longest sequence in tokens
 [training]
 batch = {batch}             # sequences per step{"" if stages else " on each node"}
 steps = {steps}           # about {duration(takes_s)} on this machine; more nodes {"finish sooner" if stages else "train on more data in the same number of steps"}
-{evaluation_keys(max(10, steps // 20), batch, validation_sequences)}
+{evaluation_keys(max(5, steps // 20), batch, validation_sequences)}
 
 [optimizer]
 lr = {1e-3 if model.lora or not has_weights else 1e-4}

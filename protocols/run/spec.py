@@ -104,6 +104,11 @@ class RunSpec(_Common):
         return isinstance(self.data, ExamplesSpec) and isinstance(self.model, HuggingFaceSpec)
 
     @property
+    def evaluates_result(self) -> bool:
+        """The final model is evaluated. A dataset of examples may have no validation data."""
+        return bool(self.training.evaluate_every) or not isinstance(self.data, ExamplesSpec)
+
+    @property
     def first_step(self) -> int:
         """What the run begins at: 0, or the step of the checkpoint that it goes on from."""
         return self.start.step if self.start is not None else 0

@@ -284,7 +284,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _finish(self) -> None:
         """Evaluate and save the run's result."""
         state = self._holder.base
-        self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate, self._retain))
+        if self._context.run.evaluates_result:
+            self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate, self._retain))
         await self._hooks.finished()
         self._final_state = state
 

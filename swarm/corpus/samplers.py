@@ -54,6 +54,7 @@ class ExampleSampler:
     """
 
     def __init__(self, corpus: Corpus, batching: Batching) -> None:
+        self.mean_length = float(corpus.training["length"].mean())
         self._corpus = corpus
         self._batching = batching
         self._latest: tuple[int, Sequence[Sequence[int]], float] = (-1, (), 0.0)

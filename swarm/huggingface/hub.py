@@ -58,9 +58,9 @@ def name_of(folder: Path) -> str | None:
 def find_fetched(name: str) -> Path | None:
     """Return the folder of a model of the hub that is on this machine already."""
     from huggingface_hub import snapshot_download
-    from huggingface_hub.errors import HFValidationError, LocalEntryNotFoundError
+    from huggingface_hub.errors import HFValidationError
 
     try:
         return Path(snapshot_download(name, allow_patterns=list(FILES), local_files_only=True))
-    except (HFValidationError, LocalEntryNotFoundError):
+    except (HFValidationError, OSError):
         return None

@@ -22,6 +22,7 @@ from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.schema import encode
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
@@ -83,6 +84,7 @@ class PipelineMode:
         )
         self._left = trio.Event()
         self._data_problem = ""
+        self._tokens_per_sample = float(self._spec.model.context)
         self._last: Record | None = None
         self._last_step: Record | None = None
         self._steps_lately: dict[int, Record] = {}
@@ -246,9 +248,7 @@ class PipelineMode:
     def detail(self) -> dict[str, Any]:
         rate = self._samples_per_second()
         status: dict[str, Any] = {
-            "tokens_per_second": None
-            if rate is None
-            else round(rate * self._spec.model.context, 1),
+            "tokens_per_second": None if rate is None else round(rate * self._tokens_per_sample, 1),
             "data_problem": self._data_problem or None,
             "journal_problem": self._journal_problem or None,
             "history_given_up": self._gave_up or None,
@@ -442,6 +442,8 @@ class PipelineMode:
             self._final.pending = False
             log.error("does not train: %s", error)
             return
+        if isinstance(dataset, ExampleSampler):
+            self._tokens_per_sample = dataset.mean_length
         peer.train_on(dataset)
         await self._final.run(peer, self._context.rng, self._context.keeper)
 

@@ -15,6 +15,7 @@ from murmura.swarm.pipeline.data import load_dataset
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from tests.node.nodes import World, invite_of
 from tests.node.test_collective import play, train, until
+from tests.swarm.corpus.runs import faq, write_rows
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 pytestmark = pytest.mark.trio
@@ -25,13 +26,12 @@ STEPS = 12
 def write_run(folder: Path, mode: str, *, stages: int = 0, rank: int = 0) -> Path:
     """Write what `murmura new` writes, but shorter."""
     letters = str(write_letters(folder / "letters"))
+    write_rows(folder / "letters/faq.jsonl", faq(20))
     text = run_file_for(letters, model=str(folder / "model"), stages=stages, rank=rank)
     lines = [line for line in text.splitlines() if not line.startswith("steps = ")]
     changed = "\n".join(lines).replace("[training]", f"[training]\nsteps = {STEPS}")
-    changed = changed.replace("context = 64", "context = 16").replace(
-        "\nlr = 0.0", "\nlr = 0.01 # "
-    )
-    changed = changed.replace("local_steps = 30", "local_steps = 4\npeers_to_start = 2")
+    changed = changed.replace("\nlr = 0.0", "\nlr = 0.01 # ")
+    changed = changed.replace("local_steps = 10", "local_steps = 4\npeers_to_start = 2")
     if mode == "gossip":
         changed = changed.partition("[collective]")[0].replace('"collective"', '"gossip"')
         changed += "[gossip]\nneighbours_to_start = 1\n"
@@ -102,3 +102,19 @@ def test_a_pipeline_of_two_stages_trains_what_one_process_would(tmp_path: Path, 
         assert not tuned.config.tie_word_embeddings
         found = {f"network.{name}": tensor.detach() for name, tensor in tuned.named_parameters()}
     assert parameter_difference(found, reference.parameters) < 1e-4
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+def test_a_dataset_too_small_for_validation_trains_to_the_end(tmp_path: Path, mode: str) -> None:
+    model, data = make_folder(tmp_path / "model"), write_rows(tmp_path / "faq.jsonl", faq(2))
+    text = run_file_for(str(data), model=str(model), stages=int(mode == "pipeline"), passes=2.0)
+    if mode == "gossip":
+        text = text.partition("[collective]")[0].replace('"collective"', '"gossip"')
+    (tmp_path / "run.toml").write_text(text)
+
+    async def script(world: World) -> None:
+        node = await world.node("one", run=str(tmp_path / "run.toml"), threads=1, nice=0)
+        status = await until(await train(world, node), lambda status: status["finished"])
+        assert (status["step"], status["held_out_loss"]) == (2, None)
+
+    play(tmp_path, script)

@@ -14,7 +14,7 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.cli.entry import ALIASES, murmura, run
 from murmura.node.run.file import read_run_file
-from murmura.swarm.data.text import read_run_text
+from murmura.swarm.corpus.opening import open_text
 
 ROOT = Path(__file__).parents[3]
 FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*")
@@ -199,6 +199,6 @@ def test_following_a_column_or_encoding_hint_gives_a_working_run_file(
     assert run(shlex.split(hint.replace("PATH", file).replace("NAME", value))) == exit_codes.OK
     Path(output).write_text(capsys.readouterr().out)
     assert run(["config", "check", output]) == exit_codes.OK
-    text = read_run_text(read_run_file(Path(output)).data).data.decode()
+    text = bytes(open_text(read_run_file(Path(output))).tokens).decode()
     assert text.count("café") == 2000
     assert "1" not in text

@@ -85,10 +85,10 @@ def test_a_run_is_called_like_its_text(place: str, name: str) -> None:
 
 def test_a_kept_run_file_is_replaced_for_new_text_but_not_for_new_comments(tmp_path: Path) -> None:
     text = tmp_path / "a.txt"
-    text.write_text("some text")
+    text.write_text("some text" * 99)
     kept = kept_run_file(str(text), tmp_path / "texts")
     edited = re.sub(r"(?m)^sha256.*", r"\g<0>  # another comment", kept.read_text())
     kept.write_text(edited)
     assert kept_run_file(str(text), kept.parent).read_text() == edited
-    text.write_text("other text")
+    text.write_text("other text" * 99)
     assert kept_run_file(str(text), kept.parent).read_text() != edited

@@ -93,9 +93,9 @@ def test_stages_have_the_adapters_of_the_whole(tmp_path: Path) -> None:
     assert all(torch.equal(found[name], parameter) for name, parameter in wanted.items())
 
 
-def test_only_linear_layers_of_a_model_with_weights_have_adapters(tmp_path: Path) -> None:
+def test_only_matrices_of_a_model_with_weights_have_adapters(tmp_path: Path) -> None:
     spec, _ = describe(make_folder(tmp_path / "model"))
-    for targets, says in ((("nowhere",), "nowhere"), (("embed_tokens",), "linear")):
+    for targets, says in ((("nowhere",), "nowhere"), (("norm",), "not supported")):
         with pytest.raises(DataError, match=says):
             build_stage(with_targets(spec, *targets), 1, 0, 0)
     empty, _ = describe(make_folder(tmp_path / "empty", weights=False))

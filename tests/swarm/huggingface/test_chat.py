@@ -10,7 +10,6 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from murmura.node.cli.commands.new import run_file_for
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import ChatsSpec, RunSpec
 from murmura.swarm.data.chats import ANSWER, ANSWER_END, conversation_in, marked_text
@@ -19,6 +18,7 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.saving import save_model
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.pipeline.data import load_dataset
+from tests.swarm.corpus.runs import legacy_run_file
 from tests.swarm.huggingface.folders import make_folder, transformers
 
 CHATML = (
@@ -73,7 +73,7 @@ def test_strings_write_what_the_template_writes(tmp_path: Path, template: str | 
 def chat_run(folder: Path, *, stages: int = 0) -> RunSpec:
     model = model_with(folder / "model", CHATML)
     (folder / "chats.jsonl").write_text("\n".join(map(json.dumps, ROWS)))
-    text = run_file_for(str(folder / "chats.jsonl"), model=str(model), stages=stages)
+    text = legacy_run_file(folder / "chats.jsonl", model, stages)
     text = text.replace("context = 256", "context = 48")
     (folder / "run.toml").write_text(text)
     return read_run_file(folder / "run.toml")
