@@ -48,7 +48,8 @@ def _example(found: Survey) -> str:
     corpus = found.corpus
     stored = corpus.read(corpus.training[corpus.training["is_text"].argmin()])
     tokens: list[int] = []
-    spans, length = [], 0
+    spans: list[str] = []
+    length = 0
     for learned, group in itertools.groupby(stored, key=lambda token: token >= 0):
         if len(spans) == _SPANS:
             return "".join(spans) + " ..."
