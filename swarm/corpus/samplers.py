@@ -65,14 +65,18 @@ class ExampleSampler:
     def training_batch(self, step: int, index: int) -> TokenBatch:
         cached_step, rows, mean = self._latest
         if cached_step != step:
-            training, seed = self._corpus.training, str(self._batching.seed)
-            rows = [
-                self._corpus.read(training[sample_at(position, len(training), seed)])
-                for position in self._batching.step_positions(step)
-            ]
-            mean = sum(map(_targets, rows)) / len(rows)
+            rows, mean = self._rows(self._batching.step_positions(step))
             self._latest = step, rows, mean
         return _collate(rows[self._batching.microbatch(index)], mean)
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        """Return the samples at these positions of the training order, as one whole step."""
+        return _collate(*self._rows(positions))
+
+    def _rows(self, positions: Sequence[int]) -> tuple[Sequence[Sequence[int]], float]:
+        training, seed = self._corpus.training, str(self._batching.seed)
+        rows = [self._corpus.read(training[sample_at(at, len(training), seed)]) for at in positions]
+        return rows, sum(map(_targets, rows)) / len(rows)
 
     def held_out_batch(self, index: int) -> TokenBatch:
         chosen = self._validation[self._batching.microbatch(index)]
@@ -110,7 +114,10 @@ class WindowSampler:
             )
 
     def training_batch(self, step: int, index: int) -> TokenBatch:
-        positions = self._batching.step_positions(step)[self._batching.microbatch(index)]
+        return self.batch_at(self._batching.step_positions(step)[self._batching.microbatch(index)])
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        """Return the samples at these positions of the training order."""
         return self._training.batch(positions, str(self._batching.seed))
 
     def held_out_batch(self, index: int) -> TokenBatch:
@@ -128,7 +135,7 @@ class _Ring:
         self._text_ends = passages["start"] + passages["length"]
         self.size = int(passages["length"].sum())
 
-    def batch(self, positions: range, seed: str) -> TokenBatch:
+    def batch(self, positions: Sequence[int], seed: str) -> TokenBatch:
         inputs, targets = bytearray(), bytearray()
         windows = max(1, self.size // self._context)
         for position in positions:

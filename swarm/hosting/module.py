@@ -72,7 +72,7 @@ class HostedModule:
         self.flat = self._computed.to("cpu", copy=True) if apart else self._computed  # (n,)
         named = dict(self.module.named_parameters())
         self.weights = [named[piece.name] for piece in self.layout.pieces]
-        make = optimizer if callable(optimizer) else optimizer_of(optimizer)
+        make = optimizer if callable(optimizer) else optimizer_of(optimizer, self.module)
         self._optimizer = make(self.flat, self.layout.decayed_elements)
         self._gradient = torch.zeros_like(self._computed)  # (n,), sum of what was counted
         self.scratch = torch.empty_like(

@@ -15,6 +15,8 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec, OptimizerSpec, SgdSpec
+from murmura.protocols.run.optimizer import MuonSpec
+from murmura.swarm.hosting.muon import FlatMuon
 from murmura.swarm.hosting.torch_state import STEP, state_form
 
 
@@ -44,8 +46,8 @@ MakeOptimizer: TypeAlias = Callable[[Tensor, int], FlatOptimizer]
 """(parameters (n,), how many of them, from the front, are decayed) -> optimizer."""
 
 
-def optimizer_of(spec: OptimizerSpec) -> MakeOptimizer:
-    """Return what makes the run file's optimizer for a vector."""
+def optimizer_of(spec: OptimizerSpec, module: torch.nn.Module | None = None) -> MakeOptimizer:
+    """Return what makes the run file's optimizer for a vector. Muon needs the vector's module."""
 
     def make(parameters: Tensor, decayed_elements: int) -> FlatOptimizer:
         match spec:
@@ -53,6 +55,10 @@ def optimizer_of(spec: OptimizerSpec) -> MakeOptimizer:
                 return FlatAdamW(spec, parameters, decayed_elements=decayed_elements)
             case SgdSpec():
                 return FlatSgd(spec, parameters)
+            case MuonSpec():
+                if module is None:
+                    raise ValueError("Muon needs the module, to find its matrices")
+                return FlatMuon(spec, parameters, module)
             case _:
                 assert_never(spec)
 

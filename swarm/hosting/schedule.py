@@ -8,16 +8,19 @@ from collections.abc import Sequence
 from murmura.protocols.run.optimizer import ScheduleSpec
 
 
-def learning_rate(spec: ScheduleSpec, *, step: int, steps: int) -> float:
-    """Return the rate of one step: linear warm-up, then half a cosine from `lr` down to `lr_min`.
+def learning_rate(spec: ScheduleSpec, *, step: float, steps: int) -> float:
+    """Return the rate of one step: linear warm-up, then a decay from `lr` down to `lr_min`.
 
     Args:
       step: counted from 0; past the end the rate stays at `lr_min`.
       steps: in the whole run.
     """
     if step < spec.warmup_steps:
-        return spec.lr * (step + 1) / spec.warmup_steps
+        return spec.lr * min(step + 1, spec.warmup_steps) / spec.warmup_steps
     progress = (step - spec.warmup_steps) / max(1, steps - spec.warmup_steps)
+    if spec.schedule == "wsd":
+        left = max(0.0, min(1.0, (1.0 - progress) / spec.decay_share))
+        return spec.lr_min + (spec.lr - spec.lr_min) * left
     return spec.lr_min + (spec.lr - spec.lr_min) * 0.5 * (
         1.0 + math.cos(math.pi * min(1.0, progress))
     )

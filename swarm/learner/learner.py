@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import torch
@@ -16,7 +16,7 @@ from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.sample import Turns
-from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task
+from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +71,20 @@ class Learner:
         batch = self.batches(self.trained)
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
         self.trained += 1
+        return self._train(batch, rate)
+
+    def train_samples(self, positions: Sequence[int], *, progress: float, scale: float) -> TrainedBatch:
+        """Take one step on samples of the order that all peers share.
+
+        Args:
+          progress: the run's position in the learning-rate schedule, in steps.
+          scale: multiplies the learning rate.
+        """
+        assert isinstance(self._task, TextTask)
+        rate = learning_rate(self._run.optimizer, step=progress, steps=self._run.training.steps)
+        return self._train(self._task.batch_at(positions), scale * rate)
+
+    def _train(self, batch: Batch, rate: float) -> TrainedBatch:
         hosted = self.hosted
         value, gradient = self._within_memory(batch.to(hosted.device))
         norm = float(torch.linalg.vector_norm(gradient))

@@ -14,7 +14,7 @@ import logging
 import math
 import random
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol
@@ -33,7 +33,7 @@ from murmura.protocols.run import (
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.chat.render import UnsupportedError
 from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
-from murmura.swarm.corpus.samplers import Batching
+from murmura.swarm.corpus.samplers import Batching, ExampleSampler, WindowSampler
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images
@@ -260,6 +260,11 @@ class TextTask:
         dataset = self._drawn_by(salt)
 
         return lambda index: self._batch_of(dataset.training_batch(index, 0))
+
+    def batch_at(self, positions: Sequence[int]) -> Batch:
+        """Return samples of the order that all peers share. For the data kind `examples`."""
+        assert isinstance(self._dataset, ExampleSampler | WindowSampler)
+        return self._batch_of(self._dataset.batch_at(positions))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
         return sequence_losses(self._run, module, batch.x, batch.y).mean()

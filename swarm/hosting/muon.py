@@ -1,0 +1,86 @@
+"""Muon (Jordan et al., 2024) on a flat parameter vector, with Adam for all but the hidden matrices."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
+
+import torch
+from torch import Tensor, nn
+
+from murmura.protocols.run.optimizer import MuonSpec
+from murmura.swarm.hosting.flat import FlatLayout, Piece
+
+_POLYNOMIAL: Final = (3.4445, -4.775, 2.0315)
+_ITERATIONS: Final = 5
+_STACK_ELEMENTS: Final = 1 << 20
+"""Small matrices of one shape are processed together, up to this size."""
+_HEADS: Final = ("head.weight", "embed_out.weight")
+
+
+def orthogonalize(matrices: Tensor) -> Tensor:
+    """Move the singular values of (count, rows, columns) close to 1, with rows <= columns.
+
+    This is the Newton-Schulz iteration in the input's precision; most CPUs only emulate bfloat16.
+    """
+    a, b, c = _POLYNOMIAL
+    x: Tensor = matrices / torch.linalg.matrix_norm(matrices, keepdim=True).clamp(min=1e-12)
+    for _ in range(_ITERATIONS):
+        gram = torch.bmm(x, x.mT)
+        x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=b, alpha=c), x, beta=a)
+    return x
+
+
+class FlatMuon:
+    """Matrix products round differently between machines, so replicas do not stay bit-identical."""
+
+    def __init__(self, spec: MuonSpec, parameters: Tensor, module: nn.Module) -> None:
+        self._spec = spec
+        self._parameters = parameters
+        self._exp_avg = torch.zeros_like(parameters)
+        self._exp_avg_sq = torch.zeros_like(parameters)
+        self._adam: list[tuple[slice, float]] = []
+        embeddings = {f"{n}.weight" for n, m in module.named_modules() if isinstance(m, nn.Embedding)}
+        by_shape: dict[tuple[int, ...], list[Piece]] = defaultdict(list)
+        for piece in FlatLayout.of(module).pieces:
+            if piece.name in embeddings:
+                self._adam.append((slice(piece.start, piece.end), spec.embedding_scale))
+            elif len(piece.shape) != 2 or piece.name.endswith(_HEADS):
+                self._adam.append((slice(piece.start, piece.end), spec.head_scale))
+            else:
+                by_shape[tuple(sorted(piece.shape))].append(piece)
+        self._stacks: list[list[Piece]] = []
+        for shape, pieces in by_shape.items():
+            count = max(1, _STACK_ELEMENTS // math.prod(shape))
+            self._stacks += [pieces[at : at + count] for at in range(0, len(pieces), count)]
+
+    def vectors(self) -> Mapping[str, Tensor]:
+        return {"exp_avg": self._exp_avg, "exp_avg_sq": self._exp_avg_sq}
+
+    def scalars(self) -> Mapping[str, Tensor]:
+        return {}
+
+    @torch.no_grad()
+    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
+        spec = self._spec
+        self._exp_avg.lerp_(gradient, 1.0 - spec.momentum)
+        nesterov = gradient.lerp(self._exp_avg, spec.momentum)
+        for stack in self._stacks:
+            updates = orthogonalize(torch.stack([_wide(nesterov, piece) for piece in stack]))
+            for piece, update in zip(stack, updates, strict=True):
+                scale = math.sqrt(max(1.0, piece.shape[0] / piece.shape[1]))
+                weights = _wide(self._parameters, piece).mul_(1.0 - rate * spec.weight_decay)
+                weights.sub_(update, alpha=rate * scale)
+        first, second = (1.0 - beta ** (step + 1) for beta in (spec.momentum, spec.beta2))
+        for span, scale in self._adam:
+            squares = self._exp_avg_sq[span].lerp_(gradient[span].square(), 1.0 - spec.beta2)
+            denominator = (squares / second).sqrt_().add_(spec.eps)
+            self._parameters[span].addcdiv_(self._exp_avg[span], denominator, value=-rate * scale / first)
+
+
+def _wide(vector: Tensor, piece: Piece) -> Tensor:
+    """Return a view of one matrix, transposed if it has more rows than columns."""
+    matrix = vector[piece.start : piece.end].view(piece.shape)
+    return matrix.T if piece.shape[0] > piece.shape[1] else matrix
