@@ -91,7 +91,9 @@ def encode_for_peers(value: Any) -> Any:
     `ADDED` fields are omitted at their defaults, so that hashes stay the same and earlier releases
     can decode the result. `LOCAL` fields describe one machine and are always omitted.
     """
-    if not dataclasses.is_dataclass(value):
+    if isinstance(value, tuple):
+        return [encode_for_peers(item) for item in value]
+    if type(value) in _PLAIN or not dataclasses.is_dataclass(value):
         return encode(value)
     added, local = getattr(value, "ADDED", ()), getattr(value, "LOCAL", ())
     return {

@@ -19,7 +19,7 @@ from __future__ import annotations
 import math
 import random
 import statistics
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, assert_never
 
 from murmura.protocols.averaging.accounts import Account
@@ -28,6 +28,7 @@ from murmura.protocols.averaging.events import (
     AveragingEvent,
     ExchangeFailed,
     ForgetRound,
+    Gathering,
     MeanReady,
     Phases,
     RoundAborted,
@@ -154,6 +155,18 @@ class Averaging:
         """Tell whether we take part in this round, or have lately."""
         return self._round(round_id) is not None
 
+    def expect(self, gathering: Gathering) -> None:
+        """Wait for these peers only. Others may still come."""
+        self.contacts.restrict(gathering.peers)
+        self._spec = self._meetings.spec = replace(
+            self._spec, gather_floor_s=gathering.floor_s, gather_ceiling_s=gathering.ceiling_s
+        )
+
+    def rewind(self, key: str) -> None:
+        """Allow earlier versions again, between rounds: the caller has adopted another history."""
+        self._begun.pop(key, None)
+        self._versions.pop(key, None)
+
     def start(self, now_s: float) -> Effects:
         return [LookForContacts()]
 
@@ -208,7 +221,7 @@ class Averaging:
             raise LocalProtocolError(f"a weight of {event.weight} is none")
         self._versions[key] = event.version
         self._expected_s = event.expected_s
-        join = Join(key, event.version, event.layout, event.weight, event.bandwidth)
+        join = Join(key, event.version, event.layout, event.weight, event.bandwidth, event.note)
         want = self._wants[key] = _Want(join, now_s, self._own, math.inf, math.inf, math.inf)
         return [*self._go_to(now_s, want, self._place(now_s, want)), *self._look_if_alone(now_s)]
 
@@ -425,7 +438,7 @@ class Averaging:
 
     def _is_ours(self, form: Form, join: Join) -> bool:
         """Tell whether we are in it as we said."""
-        own = Member(self._own, join.weight, join.bandwidth)
+        own = Member(self._own, join.weight, join.bandwidth, join.note)
         return form.layout == join.layout and own in form.members
 
     def _limit_s(self, key: str) -> float:

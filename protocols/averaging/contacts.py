@@ -30,6 +30,7 @@ class Contacts:
         self._named: frozenset[PeerID] = frozenset()
         self._heard: dict[PeerID, None] = {}
         self._down_until_s: dict[PeerID, float] = {}
+        self._only: frozenset[PeerID] | None = None
         self.changes = 0
         """Rises whenever `live` may give something new."""
 
@@ -48,6 +49,11 @@ class Contacts:
         self._named = frozenset(peer for peer in peers if peer != self._own)
         self._heard = {peer: None for peer in self._heard if peer not in self._named}
         self.changes += 1
+
+    def restrict(self, peers: frozenset[PeerID]) -> None:
+        """Count only these as live."""
+        self.changes += peers != self._only
+        self._only = peers
 
     def heard(self, peer: PeerID) -> None:
         """A peer wrote to us: it lives."""
@@ -73,9 +79,8 @@ class Contacts:
         for peer in over:
             del self._down_until_s[peer]
             self.changes += 1
-        return sorted(
-            peer for peer in {*self._named, *self._heard} if peer not in self._down_until_s
-        )
+        known = {*self._named, *self._heard} if self._only is None else self._only
+        return sorted(peer for peer in known if peer not in self._down_until_s)
 
     def place(
         self, now_s: float, key: str, version: int, *, excluded: Collection[PeerID] = ()

@@ -37,6 +37,16 @@ class RoundWanted:
     bandwidth: float = 0.0
     expected_s: float = math.inf
     """What an exchange takes over slow lines: as long as none has shown it."""
+    note: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Gathering:
+    """The peers that a group waits for, and bounds in place of those of `AveragingSpec`."""
+
+    peers: frozenset[PeerID]
+    floor_s: float
+    ceiling_s: float
 
 
 @dataclass(frozen=True, slots=True)

@@ -93,7 +93,7 @@ class Meetings:
         passed: Callable[[str, int], int | None],
     ) -> None:
         self._own = own
-        self._spec = spec
+        self.spec = spec
         self._contacts = contacts
         self._rng = rng
         self._passed = passed
@@ -137,7 +137,7 @@ class Meetings:
         if what in self._closed or newest is not None:
             if what in self._closed:
                 late_s = now_s - self._closed[what]
-                self.learn_spread(join.key, min(late_s, self._spec.gather_ceiling_s))
+                self.learn_spread(join.key, min(late_s, self.spec.gather_ceiling_s))
             return [Send(peer, Late(join.key, join.version, newest or join.version))]
         meeting = self._meetings.get(what)
         if meeting is None:
@@ -190,7 +190,7 @@ class Meetings:
 
     def _due_s(self, what: _What, meeting: _Meeting) -> float:
         """Return when the groups are formed, as far as is known now."""
-        spec = self._spec
+        spec = self.spec
         latest_s = meeting.first_s + spec.gather_ceiling_s
         if len(meeting.joined) < 2:
             return latest_s
@@ -214,7 +214,7 @@ class Meetings:
                 else:
                     del self._groups[round_id]
             elif group.state == "forming" and now_s >= group.again_s:
-                group.again_s = now_s + self._spec.answer_s / 3
+                group.again_s = now_s + self.spec.answer_s / 3
                 effects += [
                     Send(peer, group.form) for peer in group.peers if peer not in group.agreed
                 ]
@@ -232,11 +232,9 @@ class Meetings:
         spread_s = meeting.last_s - meeting.first_s
         self.learn_spread(key, spread_s)
         effects: list[Send] = []
-        for peers in draw_groups(meeting.joined, key, version, self._spec.group_max):
-            members = tuple(
-                Member(peer, meeting.joined[peer].weight, meeting.joined[peer].bandwidth)
-                for peer in peers
-            )
+        for peers in draw_groups(meeting.joined, key, version, self.spec.group_max):
+            joins = ((peer, meeting.joined[peer]) for peer in peers)
+            members = tuple(Member(peer, j.weight, j.bandwidth, j.note) for peer, j in joins)
             effects += self._form(now_s, what, spread_s, members)
         return effects
 
@@ -245,7 +243,7 @@ class Meetings:
     ) -> list[Send]:
         key, version, layout = what
         form = Form(key, version, layout, self._rng.getrandbits(62), spread_s, members)
-        group = _Group(form, now_s + self._spec.answer_s, now_s + self._spec.answer_s / 3)
+        group = _Group(form, now_s + self.spec.answer_s, now_s + self.spec.answer_s / 3)
         self._groups[round_id_of(form, self._own)] = group
         return [Send(peer, form) for peer in group.peers]
 
@@ -263,7 +261,7 @@ class Meetings:
 
     def _end(self, now_s: float, group: _Group, state: str) -> None:
         group.state = state
-        group.until_s = now_s + 4 * self._spec.answer_s
+        group.until_s = now_s + 4 * self.spec.answer_s
 
     def _group_of(self, peer: PeerID, key: str, version: int) -> _Group | None:
         """Return the group to which a peer belongs; when it has begun already, the peer has yet to hear of that."""

@@ -23,18 +23,20 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, TypeAlias
 
 import msgpack
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode_for_peers
 
 MEMBERS_MAX: Final = 65
 ATTEMPT_MAX: Final = 10_000
 
 Key = Annotated[str, Size(1, 64)]
+Note = Annotated[bytes, Size(0, 256)]
+"""Opaque here. Every member of a group gets the same note of each of the others."""
 Digest = Annotated[bytes, Size(32, 32)]
 Attempt = Annotated[int, Range(1, ATTEMPT_MAX)]
 MemberIndex = Annotated[int, Range(0, MEMBERS_MAX - 1)]
@@ -48,20 +50,26 @@ Digests = Annotated[tuple[Digest, ...], Size(1, MEMBERS_MAX)]
 class Member:
     """One peer of a group."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("note",)
+
     peer: Annotated[PeerID, Size(2, 64)]
     weight: Annotated[float, Range(0.0, 1e12)]
     bandwidth: Annotated[float, Range(0.0, 1e12)]
     """Bytes per second that it can send and receive, as it says; 0 is not known. Parts are cut in proportion."""
+    note: Note = b""
 
 
 @dataclass(frozen=True, slots=True)
 class Join:
+    ADDED: ClassVar[tuple[str, ...]] = ("note",)
+
     key: Key
     version: Natural
     layout: Digest
     """Of what all of a group must have in common: length of the vector, codec."""
     weight: Annotated[float, Range(0.0, 1e12)]
     bandwidth: Annotated[float, Range(0.0, 1e12)]
+    note: Note = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,13 +203,13 @@ _TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
 
 def round_id_of(form: Form, meeting: PeerID) -> bytes:
     """Name the round that this Form of this peer begins."""
-    packed = msgpack.packb(["murmura averaging round", bytes(meeting), encode(form)])
+    packed = msgpack.packb(["murmura averaging round", bytes(meeting), encode_for_peers(form)])
     return hashlib.blake2b(packed, digest_size=32).digest()
 
 
 def encode_message(message: Message) -> dict[str, Any]:
     """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
+    return {"tag": _TAG_OF[type(message)], "body": encode_for_peers(message)}
 
 
 def decode_message_untrusted(data: Any) -> Message:

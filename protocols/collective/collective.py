@@ -66,7 +66,13 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.joining import Calls
-from murmura.protocols.collective.messages import Leaving, Overtaken, PeerStatus, RoundBegins
+from murmura.protocols.collective.messages import (
+    Joining,
+    Leaving,
+    Overtaken,
+    PeerStatus,
+    RoundBegins,
+)
 from murmura.protocols.collective.progress import PeerProgress, Taken
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
@@ -277,6 +283,8 @@ class Collective:
                     return ()
                 self.progress.doubt(event.now_s)
                 return self._cancel(index) if self._is_alone_with(event.peer) else ()
+            case Joining():
+                return ()
             case Leaving():
                 averaged = [i for i, f in enumerate(self.fragments) if event.peer in f.group]
                 if averaged or event.peer in self.contacts:
@@ -452,15 +460,18 @@ class Collective:
         if self._job is not None:
             return []
         if self.ready and not self._is_leaving:
-            # Between two jobs, so that who is about to be there trains that step too.
-            self.step, early = self._calls.follow(self.fragments, self.step)
-            self.joined_early += early
+            self._follow_calls()
         job = self._next_job(now_s)
         self._job = job
         if job is None and self._has_stopped(now_s):
             self._stopping.is_over = True
             return [Stopped()]
         return [job] if job is not None else []
+
+    def _follow_calls(self) -> None:
+        """Called between two jobs, so that a peer that is nearly there trains that step too."""
+        self.step, early = self._calls.follow(self.fragments, self.step)
+        self.joined_early += early
 
     def _next_job(self, now_s: float) -> Job | None:
         self._lost_until_s = math.inf
@@ -477,16 +488,22 @@ class Collective:
             if fragment.trained and fragment.round == "none" and self._ended_without_us(fragment):
                 return TakeOuter(index)
             if fragment.round == "arrived" and self._may_apply(fragment):
-                return ApplyMean(
-                    index,
-                    overlapped=self.step > fragment.begun_at_step,
-                    version=fragment.round_version,
-                    lines=fragment.next_lines,
-                )
+                return self._apply(index)
         if self._is_leaving or self.waits_for_peers or self.divergence.halted:
             return None
         if self._stopping.wanted and self.step < self._schedule.steps:
             return self._last_job() if now_s < self._stopping.gives_up_at_s else None
+        return self._train_or_average(now_s)
+
+    def _apply(self, index: int) -> ApplyMean:
+        fragment = self.fragments[index]
+        overlapped = self.step > fragment.begun_at_step
+        return ApplyMean(index, overlapped, fragment.round_version, fragment.next_lines)
+
+    def _next_due(self, index: int, after: int) -> int:
+        return self._schedule.next_due(index, after)
+
+    def _train_or_average(self, now_s: float) -> Job | None:
         for index in self._due():
             return self._begin(index)
         if self._is_blocked() or self._is_lost(now_s) or self.step >= self._schedule.steps:
@@ -561,7 +578,7 @@ class Collective:
                 return TakeOuter(index)
             if self.contacts and not self._is_unsure() and not self.progress.is_after(index):
                 after = max(self.step - 1, fragment.round_version)
-                fragment.called_to = self._schedule.next_due(index, after)
+                fragment.called_to = self._next_due(index, after)
                 self.step = max(self.step, fragment.called_to)
                 return self._begin(index)
         return None
@@ -607,9 +624,12 @@ class Collective:
         self._follow_step()
         for index, version in self.progress.rounds.items():
             if self.step < self._schedule.steps:
-                self._calls.hear(index, version, step=self.step)
+                self._hear_round(index, version)
         self.progress.rounds.clear()
         return [*effects, *self._cancel_old_rounds()]
+
+    def _hear_round(self, index: int, version: int) -> None:
+        self._calls.hear(index, version, step=self.step)
 
     def _follow_step(self) -> None:
         """Skip to the step that the others have reached."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from murmura.protocols.collective.messages import PeerStatus
+from murmura.protocols.collective.plan import OuterRates, Plan
 from murmura.protocols.core import (
     Blame,
     ContactsFound,
@@ -20,6 +21,15 @@ from murmura.protocols.core import (
 from murmura.protocols.ids import PeerID
 
 # --- events ---
+
+
+@dataclass(frozen=True, slots=True)
+class TimedStep(Trained):
+    """A step of an adaptive run, with the time of its gradient and of everything else."""
+
+    samples: int
+    gradient_s: float
+    overhead_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +50,8 @@ class MeanArrived:
     version: int
     group: tuple[PeerID, ...]
     """Whose outer gradients are in it, in PeerID order."""
+    notes: tuple[bytes, ...] = ()
+    """Their `BeginRound.note`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +110,7 @@ class StateFetched:
     """Its history, newest first: at least one."""
     has_ours: bool
     """Our outer gradient was in its newest round."""
+    plan: Plan | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,10 +170,21 @@ CollectiveEvent: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
+class StepWork:
+    """The batch and learning rate of one step of an adaptive run."""
+
+    positions: tuple[int, ...]
+    progress: float
+    """The run's position in the learning-rate schedule, in steps."""
+    lr_scale: float
+
+
+@dataclass(frozen=True, slots=True)
 class TrainStep:
     """Work: train local step `step` (counted from 0). Answer: Trained."""
 
     step: int
+    work: StepWork | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,10 +195,12 @@ class BeginRound:
     version: int
     line: bytes
     """Of the outer state that it is relative to: only those with the same may average."""
-    weight: int
-    """Local steps that are in it."""
+    weight: float
+    """Local steps that are in it; in an adaptive run, samples."""
     alone: bool
     """Nobody else is in the run: our outer gradient is the mean, at once."""
+    note: bytes = b""
+    """Delivered to the whole group with the mean."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,6 +212,9 @@ class ApplyMean:
     version: int
     lines: tuple[bytes, ...]
     """What the outer state is called then."""
+    rates: OuterRates | None = None
+    plan: Plan | None = None
+    """In an adaptive run: the rates of this outer step, and the plan of the next round."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@
 | `collective` (cast) | RoundBegins | |
 | `collective` (cast) | Overtaken | |
 | `collective` (cast) | Leaving | |
+| `collective` (cast) | Joining | |
 
 Outer states are fetched as snapshots of the parts `outer/0`, `outer/1`, ... from the service `state`.
 Tags are part of the wire form: adding a message adds a tag, an old tag never changes its meaning.
@@ -76,13 +77,21 @@ class Leaving:
     """The sender takes no part any more."""
 
 
-Message: TypeAlias = StatusWanted | PeerStatus | RoundBegins | Overtaken | Leaving
+@dataclass(frozen=True, slots=True)
+class Joining:
+    """In adaptive runs only: the sender has this outer state, and wants a share of the work."""
+
+    line: Line
+
+
+Message: TypeAlias = StatusWanted | Joining | PeerStatus | RoundBegins | Overtaken | Leaving
 _TAGS: Final[dict[str, type[Message]]] = {
     "standing-wanted": StatusWanted,
     "standing": PeerStatus,
     "round-begins": RoundBegins,
     "overtaken": Overtaken,
     "leaving": Leaving,
+    "joining": Joining,
 }
 _TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
 

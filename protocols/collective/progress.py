@@ -27,6 +27,7 @@ from murmura.protocols.collective.events import (
     StateFetched,
 )
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
+from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.verdicts import Verdict, judge, step_of
 from murmura.protocols.ids import PeerID
 
@@ -57,6 +58,7 @@ class Taken:
     version: int
     lines: tuple[bytes, ...]
     has_ours: bool
+    plan: Plan | None = None
 
 
 class PeerProgress:
@@ -138,7 +140,9 @@ class PeerProgress:
         self._fetching = None
         # The donor may have gone on meanwhile, from the state that it named.
         if isinstance(event, StateFetched) and self._lines[event.fragment][0] in event.lines:
-            self._fetched[event.fragment] = Taken(event.version, event.lines, event.has_ours)
+            self._fetched[event.fragment] = Taken(
+                event.version, event.lines, event.has_ours, event.plan
+            )
             self._donors.pop(event.fragment, None)
 
     def to_adopt(self, fragment: int, mine: FragmentStatus) -> Taken | None:

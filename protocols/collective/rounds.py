@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from murmura.protocols.collective.messages import HISTORY_MAX, FragmentStatus
+from murmura.protocols.collective.plan import Plan
 from murmura.protocols.ids import PeerID
 
 FIRST_LINE: Final = hashlib.blake2b(b"murmura outer state", digest_size=16).digest()
@@ -55,6 +56,8 @@ class Fragment:
     """The version of the last round that we gave up."""
     may_count: int = 0
     """The version of the first round that we missed and that others may have finished with our outer gradient; 0: of none."""
+    plan: Plan | None = None
+    """Of its next round, in an adaptive run."""
 
     @property
     def line(self) -> bytes:

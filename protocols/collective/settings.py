@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Annotated, ClassVar, Final, Literal
 
 from murmura.protocols.averaging.settings import AveragingSpec
-from murmura.protocols.run import RunSpec, ScriptDataSpec
+from murmura.protocols.collective.recipe import RECIPES, Budget
+from murmura.protocols.run import ExamplesSpec, RunSpec, ScriptDataSpec
 from murmura.protocols.run.learning import check_learns
 from murmura.protocols.schema import Fraction, Range, SchemaError
 
 FRAGMENTS_MAX: Final = 256
+_SAMPLES_MAX: Final = 1 << 48
+_ADAPTED: Final = (
+    *("local_steps", "outer_rate", "outer_momentum", "fragments"),
+    *("overlap_steps", "overlap_steps_max", "mixing", "early_share"),
+)
 VERIFIED_STEPS_MAX: Final = 10
 """Local steps of a verified run. What two kinds of machines compute differs by 3e-6 after ten steps, and by 1e-3 after a hundred:
 nobody could tell that from a lie."""
@@ -23,7 +29,7 @@ class CollectiveSpec:
 
     CAN_START: ClassVar[bool] = True
     CAN_VERIFY: ClassVar[bool] = True
-    ADDED: ClassVar[tuple[str, ...]] = ("aggregate",)
+    ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe")
 
     local_steps: Annotated[int, Range(1, 1 << 20)] = 30
     """Between two averages of a fragment; H in the papers, who find 30 as good as averaging every gradient, and 100 nearly."""
@@ -64,8 +70,15 @@ class CollectiveSpec:
     by the arrivals that it has seen."""
     gather_ceiling_s: Annotated[float, Range(0.1, 3600.0)] = 30.0
     """The longest between the first peer that comes and the group that is formed."""
+    recipe: Literal["", "pretraining", "fine-tuning"] = ""
+    """Share the run's work among the peers. `training.batch` is then the global batch, and local
+    batches, round length, overlap and outer rates adapt to the peers present. Empty: every peer
+    trains all steps with the settings above."""
 
     def __post_init__(self) -> None:
+        for item in fields(self):
+            if self.recipe and item.name in _ADAPTED and getattr(self, item.name) != item.default:
+                raise SchemaError(item.name, "is chosen by the recipe: remove one of the two keys")
         if self.fragments > self.local_steps:
             raise SchemaError(
                 "fragments",
@@ -113,6 +126,10 @@ class CollectiveSpec:
                 "model.norm",
                 "has running statistics, which are not averaged: a run of mode collective has none",
             )
+        if self.recipe and not isinstance(run.data, ExamplesSpec | ScriptDataSpec):
+            raise SchemaError("collective.recipe", "needs the data kind that `murmura new` writes")
+        if self.recipe and budget_of(run).samples > _SAMPLES_MAX:
+            raise SchemaError("training.steps", "is too large for a run whose work is shared")
         if run.security.verify:
             self._check_verified(run)
 
@@ -121,6 +138,7 @@ class CollectiveSpec:
         if isinstance(run.data, ScriptDataSpec):
             raise SchemaError("security.verify", "nobody else has the data of a script")
         for name, found, needed in (
+            ("recipe", self.recipe, ""),
             ("fragments", self.fragments, 1),
             ("overlap_steps", self.tau_max, 0),
             ("codec", self.codec, "float32"),
@@ -132,3 +150,10 @@ class CollectiveSpec:
             raise SchemaError(
                 "collective.local_steps", f"must be at most {VERIFIED_STEPS_MAX} in a verified run"
             )
+
+
+def budget_of(run: RunSpec) -> Budget:
+    """Return the work of a run that has a recipe."""
+    return Budget(
+        run.training.steps, run.training.batch, RECIPES[run.settings(CollectiveSpec).recipe]
+    )

@@ -119,6 +119,9 @@ class ExamplesSpec(DocumentsSpec):
     """Indices of the examples on which `chat` differs from the model's template."""
     tokens_sha256: Annotated[str, Size(0, 64)] = ""
     """Hash of the tokenized examples. A node whose libraries tokenize differently does not train."""
+    training_sequences: Natural = 0
+    training_tokens: Natural = 0
+    """The size of one pass, which converts `training.tokens` and `training.passes` to steps."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

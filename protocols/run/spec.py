@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
+import math
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final, Protocol, TypeVar, runtime_checkable
 
@@ -159,7 +160,24 @@ def run_from_plain(data: Any) -> RunSpec:
     common = decode(_Common, {key: value for key, value in data.items() if key != mode})
     table: Any = decode(shape, data.get(mode, {}), mode)
     values = {name: getattr(common, name) for name in common_fields()}
+    if common.training.tokens or common.training.passes:
+        values["training"] = _with_steps(common, data["training"].get("steps"))
     return RunSpec(**values, table=table)
+
+
+def _with_steps(run: _Common, stated: int | None) -> TrainingSpec:
+    """Convert a length in tokens or passes to steps. The canonical form states both."""
+    training, data = run.training, run.data
+    key = "training.tokens" if training.tokens else "training.passes"
+    if not (isinstance(data, ExamplesSpec) and data.training_sequences and data.training_tokens):
+        raise SchemaError(key, "needs the [data] table that `murmura new` writes")
+    sequences = training.passes * data.training_sequences or (
+        training.tokens * data.training_sequences / data.training_tokens
+    )
+    steps = max(1, min(1 << 62, math.ceil(sequences / training.batch)))
+    if (training.tokens and training.passes) or stated not in (None, steps):
+        raise SchemaError(key, "give the length once: as steps, tokens or passes")
+    return dataclasses.replace(training, steps=steps)
 
 
 def _unknown_mode(mode: Any) -> SchemaError:

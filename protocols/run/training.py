@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 from murmura.protocols.schema import Natural, Positive, Range, SchemaError
 
@@ -12,6 +12,8 @@ from murmura.protocols.schema import Natural, Positive, Range, SchemaError
 class TrainingSpec:
     """How much is trained, and how often the model is looked at."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes")
+
     batch: Annotated[int, Range(1, 1 << 24)] = 32
     """Samples (for text: sequences) per optimizer step: of the whole run where peers share a step, else of each peer."""
     steps: Positive = 120
@@ -19,6 +21,9 @@ class TrainingSpec:
     evaluate_every: Natural = 10
     """Steps between held-out evaluations; 0 turns them off."""
     evaluation_samples: Annotated[int, Range(1, 1 << 24)] = 16
+    tokens: Natural = 0
+    passes: Annotated[float, Range(0.0, 1e6)] = 0.0
+    """The length in tokens or in passes over the data, in place of `steps`, which is derived."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

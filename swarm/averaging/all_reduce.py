@@ -27,6 +27,7 @@ from murmura.protocols.averaging.events import (
     ExchangeFailed,
     FetchMean,
     ForgetRound,
+    Gathering,
     MeanReady,
     Phases,
     RoundAborted,
@@ -119,6 +120,8 @@ class Averaged:
     bytes_received: int
     """Of the vectors' numbers, by this node, in all attempts."""
     seconds: Phases
+    notes: tuple[bytes, ...] = ()
+    """Of the group, in its order."""
 
 
 @dataclass(slots=True)
@@ -185,6 +188,7 @@ class Averager:
         """What the last round of a key came to, without its mean."""
         self._changed = trio.Event()
         self._bandwidth = bandwidth
+        self._gathering: Gathering | None = None
         self._nursery: trio.Nursery | None = None
         self._driver: Driver[AveragingEvent] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
@@ -213,6 +217,13 @@ class Averager:
         """Take what the directory says: these may take part."""
         self._driver.feed(ContactsFound(trio.current_time(), tuple(peers)))
 
+    def expect(self, gathering: Gathering) -> None:
+        """Say whom groups wait for, and for how long."""
+        if gathering != self._gathering:
+            self._gathering = gathering
+            self.core.expect(gathering)
+            self._driver.feed(Tick(trio.current_time()))
+
     def lost(self, peer: PeerID) -> None:
         """The transport cannot reach a peer any more."""
         self._driver.feed(PeerDown(trio.current_time(), peer))
@@ -234,6 +245,7 @@ class Averager:
         *,
         common: bytes = b"",
         spare: Tensor | None = None,
+        note: bytes = b"",
     ) -> Averaged:
         """Average a vector with the others that want the same round; one at a time for a key.
 
@@ -245,6 +257,7 @@ class Averager:
           common: peers for whom it differs are in no group together.
           spare: (n,) float32 that nobody uses, such as an earlier mean: the new one may be put there, which saves making memory
             for it in each round.
+          note: delivered to the whole group, in `Averaged.notes`.
         Raises:
           RoundAbortedError: nothing was averaged, and nothing changed.
           NotFiniteError: the vector has gone non-finite; it was sent to nobody.
@@ -263,7 +276,7 @@ class Averager:
             expected_s = _DIAL_S + 2 * vector.nbytes / _SLOW_BYTES_PER_S
             self._driver.feed(
                 RoundWanted(
-                    now_s, key, version, layout, float(weight), self._bandwidth(), expected_s
+                    now_s, key, version, layout, float(weight), self._bandwidth(), expected_s, note
                 )
             )
             await wanted.done.wait()
@@ -422,6 +435,7 @@ class Averager:
             mean=held.mean.values,
             group=tuple(member.peer for member in done.members),
             weights=tuple(member.weight for member in done.members),
+            notes=tuple(member.note for member in done.members),
             left_out=done.left_out,
             attempts=done.attempts,
             bytes_sent=held.count.sent,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -11,19 +10,30 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.collective.events import StepWork
 from murmura.protocols.collective.fragments import Schedule, cut
 from murmura.protocols.collective.messages import HISTORY_MAX
+from murmura.protocols.collective.plan import (
+    PLAN_BYTES,
+    OuterRates,
+    Plan,
+    from_bytes_untrusted,
+    to_bytes,
+)
+from murmura.protocols.collective.plan import member_name as member_name
 from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.probation import NAME_BYTES
+from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.collective.outer import Fragments, Outer
-from murmura.swarm.hosting.module import PARAMETERS, STEP
+from murmura.swarm.hosting.module import STEP
 from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 
 MOMENTUM: Final = "momentum"
+PLAN: Final = "plan"
 LINES: Final = "lines"
 MEMBERS: Final = "members"
 _LINE_BYTES: Final = 16
@@ -38,6 +48,7 @@ class History:
     lines: tuple[bytes, ...] = (FIRST_LINE,)
     members: tuple[bytes, ...] = ()
     """Whose outer gradients were in its newest round: `member_name` of each."""
+    plan: Plan | None = None
 
 
 class Holder:
@@ -47,7 +58,9 @@ class Holder:
       learner: with the run's initial parameters, which are the outer ones of all peers.
     """
 
-    def __init__(self, learner: Learner, spec: CollectiveSpec) -> None:
+    def __init__(
+        self, learner: Learner, spec: CollectiveSpec, method: type[OuterMethod] = Outer
+    ) -> None:
         named = [(name, parameter.numel()) for name, parameter in learner.named_parameters()]
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
@@ -55,7 +68,7 @@ class Holder:
         self.training_seconds = 0.0
         """Wall time of this process's training steps, without evaluation."""
         self.fragments = Fragments(learner.hosted.layout, names)
-        self.outer = Outer(spec, self.fragments, learner.flat)
+        self.outer = method(spec, self.fragments, learner.flat)
         self.histories = [History() for _ in names]
         """Written on the compute thread together with the state they name."""
         self.step = 0
@@ -64,6 +77,8 @@ class Holder:
         """Of these, by fragment, those that are in no average yet."""
         self.unsure: dict[int, tuple[int, Tensor]] = {}
         """What an earlier life may have handed in before it was killed, by fragment, and the version of that round."""
+        self._proposed: dict[int, Tensor] = {}
+        """By fragment: the proposal of the current round."""
 
     @property
     def is_alone(self) -> bool:
@@ -83,11 +98,19 @@ class Holder:
         self.learner.trained = step
         return self.learner.train_batch()
 
+    def train_work(self, step: int, work: StepWork) -> TrainedBatch:
+        """Train one batch of an adaptive run, which has then completed its step `step`."""
+        trained = self.learner.train_samples(
+            work.positions, progress=work.progress, scale=work.lr_scale
+        )
+        self.learner.trained = step + 1
+        return trained
+
     def is_used(self, peer: PeerID) -> bool:
         """Tell whether a peer's work counts already."""
         return True
 
-    def weight(self, steps: int) -> float:
+    def weight(self, steps: float) -> float:
         """Return what an outer gradient counts, in which the core takes so many steps to be."""
         return float(steps)
 
@@ -95,14 +118,37 @@ class Holder:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""
         return self.outer.difference(self.learner.flat, fragment)
 
+    def propose(self, fragment: int) -> Tensor:
+        """Return this peer's contribution to a round. Raises NonFiniteError."""
+        self._proposed[fragment] = self.outer.propose(self.learner.flat, fragment)
+        return self._proposed[fragment]
+
     def apply(
-        self, fragment: int, mean: Tensor, history: History, *, overlapped: bool, last: bool
+        self,
+        fragment: int,
+        mean: Tensor,
+        history: History,
+        *,
+        overlapped: bool,
+        last: bool,
+        rates: OuterRates | None = None,
     ) -> None:
         """Do the outer step of a fragment. Raises NonFiniteError; then nothing has changed."""
-        self.outer.step(fragment, mean, last=last)
+        proposal, local, since = self._proposed.pop(fragment, None), self.learner.flat, None
+        if overlapped and self.spec.recipe and proposal is not None:
+            since = self.difference(fragment).sub_(proposal)
+        self.outer.step(fragment, mean, last=last, rates=rates)
+        if proposal is not None:
+            self.outer.settle(fragment, proposal)
         self.histories[fragment] = history
         kept = self.spec.kept_share(overlapped=overlapped)
-        self.outer.mix_into(self.learner.flat, fragment, kept=kept)
+        self.outer.mix_into(local, fragment, kept=kept)
+        if (
+            since is not None
+        ):  # steps during the round count in the next one (CO2, arXiv:2401.16265)
+            self.fragments.scatter(
+                self.fragments.read(local, fragment) - since.to(local), fragment, local
+            )
 
     def adopt(
         self,
@@ -114,6 +160,9 @@ class Holder:
     ) -> None:
         """Take a member's outer state of a fragment. Raises NonFiniteError; then nothing has changed."""
         self.outer.adopt(fragment, state, self.learner.flat, counted=counted)
+        self._proposed.pop(fragment, None)
+        if counted is not None:
+            self.outer.settle(fragment, counted)
         self.histories[fragment] = history
 
     def take_outer(self, fragment: int) -> None:
@@ -122,6 +171,7 @@ class Holder:
 
     def roll_back(self) -> None:
         """Go on from the outer parameters, with a new optimizer state."""
+        self._proposed.clear()
         self.learner.replace_parameters(self.outer.parameters)
 
     def evaluate(
@@ -153,22 +203,23 @@ class Holder:
             LINES: _packed(history.lines, HISTORY_MAX, _LINE_BYTES),
             MEMBERS: _packed(history.members, MEMBERS_MAX, _MEMBER_BYTES),
             STEP: torch.tensor(history.version, dtype=torch.int64),
+            **({PLAN: _plan_tensor(history.plan)} if self.spec.recipe else {}),
         }
 
     def whole(self) -> tuple[int, Mapping[str, Tensor]]:
         """Return version and tensors of the whole outer state, as it is kept on disk."""
         views = self.learner.hosted.layout.views
         tensors = {
-            **{f"{PARAMETERS}/{n}": v for n, v in views(self.outer.parameters.clone()).items()},
-            **{f"{MOMENTUM}/{n}": v for n, v in views(self.outer.momentum.clone()).items()},
-            STEP: torch.tensor(self.version, dtype=torch.int64),
+            f"{group}/{name}": view
+            for group, vector in self.outer.vectors().items()
+            for name, view in views(vector.clone()).items()
         }
-        return self.version, tensors
+        return self.version, tensors | {STEP: torch.tensor(self.version, dtype=torch.int64)}
 
     def load(self, tensors: Mapping[str, Tensor], histories: Sequence[History]) -> None:
         """Go on from a whole outer state; the own model begins there."""
         layout = self.learner.hosted.layout
-        for group, vector in ((PARAMETERS, self.outer.parameters), (MOMENTUM, self.outer.momentum)):
+        for group, vector in self.outer.vectors().items():
             for name, view in layout.views(vector).items():
                 view.copy_(tensors[f"{group}/{name}"])
         self.histories = list(histories)
@@ -184,8 +235,12 @@ class Holder:
         since = [max(history.version, first_step) for history in self.histories]
         self.trained = [max(0, self.step - step) for step in since]
         if not settled:
+            plan = self.histories[0].plan
             self.unsure = {
-                index: (schedule.next_due(index, step), self.difference(index))
+                index: (
+                    plan.version if plan else schedule.next_due(index, step),
+                    self.difference(index),
+                )
                 for index, step in enumerate(since)
             }
 
@@ -193,10 +248,16 @@ class Holder:
 
     def note(self) -> dict[str, Any]:
         """Return what else belongs to the whole outer state; for `recall`."""
-        return {MEMBERS: [b"".join(history.members) for history in self.histories]}
+        members = [b"".join(history.members) for history in self.histories]
+        plan = self.histories[0].plan
+        return {MEMBERS: members, **({PLAN: to_bytes(plan)} if plan else {})}
 
     def recall(self, note: Mapping[str, Any]) -> None:
         """Take what `note` returned before the node was started anew; older ones have nothing of it."""
+        if PLAN in note:
+            self.histories = [
+                replace(self.histories[0], plan=from_bytes_untrusted(Plan, note[PLAN]))
+            ]
         if MEMBERS in note:
             self.histories = [
                 replace(history, members=tuple(_cut_names(joined)))
@@ -217,7 +278,9 @@ class Holder:
         """Return what the core must know of the fragments when it begins."""
         found = []
         for index, history in enumerate(self.histories):
-            fragment = Fragment(history.version, history.lines, trained=self.trained[index])
+            fragment = Fragment(
+                history.version, history.lines, trained=self.trained[index], plan=history.plan
+            )
             if index in self.unsure:
                 fragment.handed_in, fragment.may_count = fragment.trained, self.unsure[index][0]
             found.append(fragment)
@@ -229,12 +292,24 @@ def history_untrusted(version: int, tensors: Mapping[str, Tensor]) -> History:
     lines = _unpacked(tensors[LINES])
     if not lines:
         raise RemoteProtocolError("a fetched outer state has no history")
-    return History(version, lines, _unpacked(tensors[MEMBERS]))
+    plan = _plan_untrusted(version, tensors[PLAN]) if PLAN in tensors else None
+    return History(version, lines, _unpacked(tensors[MEMBERS]), plan)
 
 
-def member_name(peer: PeerID) -> bytes:
-    """Return what stands for a peer in a state: short, so that a group takes half a kilobyte."""
-    return hashlib.blake2b(b"murmura member" + peer, digest_size=_MEMBER_BYTES).digest()
+def _plan_tensor(plan: Plan | None) -> Tensor:
+    """Return (PLAN_BYTES,) uint8: the encoded plan after its length. States have fixed shapes."""
+    raw = to_bytes(plan) if plan else b""
+    padded = (len(raw).to_bytes(2, "big") + raw).ljust(PLAN_BYTES, b"\0")
+    return torch.frombuffer(bytearray(padded), dtype=torch.uint8)
+
+
+def _plan_untrusted(version: int, tensor: Tensor) -> Plan | None:
+    padded = bytes(tensor.tolist())
+    raw = padded[2 : 2 + int.from_bytes(padded[:2], "big")]
+    plan = from_bytes_untrusted(Plan, raw) if version else None
+    if plan and not plan.shares:
+        raise RemoteProtocolError("a fetched plan has no members")
+    return plan
 
 
 def _cut_names(joined: bytes) -> Iterator[bytes]:

@@ -27,6 +27,7 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
 from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
@@ -103,7 +104,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         self._own.new_epoch()
 
     def _open_peer(self, resources: Resources, model: Holder, *, founds: bool) -> CollectivePeer:
-        return CollectivePeer(
+        return (AdaptivePeer if self._spec.recipe else CollectivePeer)(
             self._context,
             resources,
             model,

@@ -48,6 +48,7 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.messages import (
+    Joining,
     Leaving,
     Overtaken,
     PeerStatus,
@@ -139,10 +140,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._finished = False
         self._final_state: bytes | None = None
         """The lineage hashes of the state that was evaluated and saved as the run's result."""
-        self.core = Collective(
-            context.me,
-            holder.spec,
-            Schedule(len(holder.fragments), holder.spec.local_steps, run.training.steps),
+        self.core = self._new_core(
             rng=random.Random(context.rng.getrandbits(64)),
             founds=founds,
             kept=kept,
@@ -168,6 +166,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             expected_specs(holder.state(fragment)[1]) for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
+
+    def _new_core(self, **options: Any) -> Collective:
+        spec, steps = self._holder.spec, self._context.run.training.steps
+        schedule = Schedule(len(self._holder.fragments), spec.local_steps, steps)
+        return Collective(self._context.me, spec, schedule, **options)
 
     def _new_snapshots(self) -> Snapshots:
         parts = len(self._holder.fragments)
@@ -221,8 +224,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     def _perform(self, effect: CollectiveEffect) -> None:
         match effect:
-            case TrainStep(step):
-                self._start(self._train, step)
+            case TrainStep():
+                self._start(self._train, effect)
             case BeginRound():
                 self._start(self._begin_round, effect)
             case ApplyMean():
@@ -251,8 +254,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     # --- work on the model, one job at a time ---
 
-    async def _train(self, step: int) -> None:
-        trained, evaluation = await self._run_batch(functools.partial(self._train_and_look, step))
+    async def _train(self, wanted: TrainStep) -> None:
+        trained, evaluation = await self._run_batch(
+            functools.partial(self._train_and_look, wanted.step)
+        )
         self._hooks.trained(trained)
         if trained.finite:
             await self._hooks.stepped()
@@ -292,21 +297,21 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _begin_round(self, wanted: BeginRound) -> None:
         fragment, now_s = wanted.fragment, trio.current_time
         try:
-            vector = await self._compute.run_own(self._holder.difference, fragment)
+            vector = await self._compute.run_own(self._holder.propose, fragment)
         except NonFiniteError:
             self._driver.feed(RoundBegun(now_s(), fragment, finite=False))
             return
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
         nobody = not self._averager.core.contacts.live(now_s())
         if wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE):
-            self._arrived(wanted, vector, (self._context.me,))
+            self._arrived(wanted, vector, (self._context.me,), (wanted.note,))
             return
         self._handed_in[fragment] = vector
         averaged, may_count = await self._averaged(wanted, vector)
         if averaged is None:
             self._driver.feed(RoundMissed(now_s(), fragment, wanted.version, may_count))
         else:
-            self._arrived(wanted, averaged.mean, averaged.group)
+            self._arrived(wanted, averaged.mean, averaged.group, averaged.notes)
 
     async def _averaged(self, wanted: BeginRound, vector: Tensor) -> tuple[Averaged | None, bool]:
         """Average with others. None when that failed, or is not wanted any more; and whether our vector may count all the same."""
@@ -320,7 +325,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             try:
                 averaged = await self._averager.average(
                     f"{OUTER}/{wanted.fragment}", wanted.version, vector,
-                    self._holder.weight(wanted.weight), common=wanted.line,
+                    self._holder.weight(wanted.weight), common=wanted.line, note=wanted.note,
                 )  # fmt: skip
                 return averaged, True
             except RoundAbortedError as error:
@@ -330,16 +335,18 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 del self._rounds[place]
         return None, may_count
 
-    def _arrived(self, wanted: BeginRound, mean: Tensor, group: tuple[PeerID, ...]) -> None:
+    def _arrived(
+        self, wanted: BeginRound, mean: Tensor, group: tuple[PeerID, ...], notes: tuple[bytes, ...]
+    ) -> None:
         self._means[wanted.fragment] = mean
         self._groups[wanted.fragment] = tuple(map(member_name, group))
         self.last_group = group
         now_s = trio.current_time()
-        self._driver.feed(MeanArrived(now_s, wanted.fragment, wanted.version, group))
+        self._driver.feed(MeanArrived(now_s, wanted.fragment, wanted.version, group, notes))
 
     async def _apply(self, wanted: ApplyMean) -> None:
         fragment = wanted.fragment
-        history = History(wanted.version, wanted.lines, self._groups.pop(fragment))
+        history = History(wanted.version, wanted.lines, self._groups.pop(fragment), wanted.plan)
         self._handed_in.pop(fragment, None)
         mean = self._means.pop(fragment)
         finite = True
@@ -351,6 +358,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                     mean,
                     history,
                     overlapped=wanted.overlapped,
+                    rates=wanted.rates,
                     last=wanted.version >= self._context.run.training.steps,
                 )
             )
@@ -391,7 +399,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         match message:
             case StatusWanted():
                 return Answer(encode_message(self.core.status))
-            case RoundBegins() | Overtaken() | Leaving():
+            case RoundBegins() | Overtaken() | Leaving() | Joining():
                 return self._heard(incoming, message)
             case _:
                 raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing")
@@ -435,6 +443,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 history = history_untrusted(state.version, state.tensors)
                 if history.version > self._context.run.training.steps + LAST_ROUNDS_MAX:
                     raise RemoteProtocolError("an outer state of a step that the run has not")
+                if history.plan and history.plan.version > self._context.run.training.steps:
+                    raise RemoteProtocolError("a plan that ends after the run")
         except (FetchError, RemoteProtocolError) as error:
             log.warning("outer state not fetched: peer=%s reason=%s", peer, error)
             self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
@@ -444,5 +454,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         now_s = trio.current_time()
         has_ours = member_name(self._context.me) in history.members
         self._driver.feed(
-            StateFetched(now_s, fragment, peer, history.version, history.lines, has_ours)
+            StateFetched(
+                now_s, fragment, peer, history.version, history.lines, has_ours, history.plan
+            )
         )

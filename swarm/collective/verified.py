@@ -13,6 +13,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
+from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
@@ -130,14 +131,21 @@ class VerifiedHolder(Holder):
             self._begin()
         return self._own.train()
 
-    def weight(self, steps: int) -> float:
+    def weight(self, steps: float) -> float:
         """No more than the steps that it has done: others look at that."""
         return float(max(1, min(steps, self._own.steps)))
 
     def apply(
-        self, fragment: int, mean: Tensor, history: History, *, overlapped: bool, last: bool
+        self,
+        fragment: int,
+        mean: Tensor,
+        history: History,
+        *,
+        overlapped: bool,
+        last: bool,
+        rates: OuterRates | None = None,
     ) -> None:
-        super().apply(fragment, mean, history, overlapped=overlapped, last=last)
+        super().apply(fragment, mean, history, overlapped=overlapped, last=last, rates=rates)
         probation = self._run.security.probation
         self.worked = self.worked.after(history.members, probation=probation)
         self._begin()

@@ -42,7 +42,9 @@ class FlatMuon:
         self._exp_avg = torch.zeros_like(parameters)
         self._exp_avg_sq = torch.zeros_like(parameters)
         self._adam: list[tuple[slice, float]] = []
-        embeddings = {f"{n}.weight" for n, m in module.named_modules() if isinstance(m, nn.Embedding)}
+        embeddings = {
+            f"{n}.weight" for n, m in module.named_modules() if isinstance(m, nn.Embedding)
+        }
         by_shape: dict[tuple[int, ...], list[Piece]] = defaultdict(list)
         for piece in FlatLayout.of(module).pieces:
             if piece.name in embeddings:
@@ -77,7 +79,9 @@ class FlatMuon:
         for span, scale in self._adam:
             squares = self._exp_avg_sq[span].lerp_(gradient[span].square(), 1.0 - spec.beta2)
             denominator = (squares / second).sqrt_().add_(spec.eps)
-            self._parameters[span].addcdiv_(self._exp_avg[span], denominator, value=-rate * scale / first)
+            self._parameters[span].addcdiv_(
+                self._exp_avg[span], denominator, value=-rate * scale / first
+            )
 
 
 def _wide(vector: Tensor, piece: Piece) -> Tensor:

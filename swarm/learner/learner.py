@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import logging
 import math
+import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from typing import Final
 
 import torch
 from torch import Tensor
@@ -20,6 +22,8 @@ from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTas
 
 log = logging.getLogger(__name__)
 
+_LATE_WARMUP_STEPS: Final = 8
+
 
 @dataclass(frozen=True, slots=True)
 class TrainedBatch:
@@ -29,6 +33,8 @@ class TrainedBatch:
     """Mean over its samples, before the step."""
     finite: bool
     """Whether the loss and the gradient were; the model was left alone otherwise."""
+    gradient_s: float = field(default=0.0, compare=False)
+    """The time of its forward and backward passes; 0 if unknown."""
 
 
 class Learner:
@@ -73,7 +79,9 @@ class Learner:
         self.trained += 1
         return self._train(batch, rate)
 
-    def train_samples(self, positions: Sequence[int], *, progress: float, scale: float) -> TrainedBatch:
+    def train_samples(
+        self, positions: Sequence[int], *, progress: float, scale: float
+    ) -> TrainedBatch:
         """Take one step on samples of the order that all peers share.
 
         Args:
@@ -82,11 +90,15 @@ class Learner:
         """
         assert isinstance(self._task, TextTask)
         rate = learning_rate(self._run.optimizer, step=progress, steps=self._run.training.steps)
+        if progress >= (warmup := self._run.optimizer.warmup_steps):
+            # A peer that joins later has a new optimizer state, which needs its own warmup.
+            rate *= min(1.0, (self.hosted.version + 1) / max(1, min(warmup, _LATE_WARMUP_STEPS)))
         return self._train(self._task.batch_at(positions), scale * rate)
 
     def _train(self, batch: Batch, rate: float) -> TrainedBatch:
-        hosted = self.hosted
+        hosted, started_s = self.hosted, time.perf_counter()
         value, gradient = self._within_memory(batch.to(hosted.device))
+        gradient_s = time.perf_counter() - started_s
         norm = float(torch.linalg.vector_norm(gradient))
         if not (math.isfinite(value) and math.isfinite(norm)):
             hosted.reset_gradient()
@@ -99,7 +111,7 @@ class Learner:
         except NonFiniteError:
             hosted.reset_gradient()
             return TrainedBatch(value, finite=False)
-        return TrainedBatch(value, finite=True)
+        return TrainedBatch(value, finite=True, gradient_s=gradient_s)
 
     def _differentiate(self, batch: Batch) -> tuple[float, Tensor]:
         """Return the mean loss over a batch and its gradient (n,), computed in as many parts as the task wants."""

@@ -7,8 +7,9 @@ import itertools
 import random
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from murmura.protocols.collective.adaptive import AdaptiveCollective
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     AdoptState,
@@ -35,9 +36,11 @@ from murmura.protocols.collective.events import (
     Stopped,
     StopWanted,
     TakeOuter,
+    TimedStep,
     TrainStep,
 )
 from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import (
@@ -86,6 +89,12 @@ class Node:
     newest: dict[int, tuple[PeerID, ...]] = field(default_factory=dict)
     """By fragment: who was in its newest round."""
     begun: list[BeginRound] = field(default_factory=list)
+    positions: list[int] = field(default_factory=list)
+    """The samples that it has trained in an adaptive run, where `step_s` is for a global batch."""
+    fetch_s: float = 0.0
+    """How long a fetched state is in transit."""
+    forge: Callable[[bytes], bytes] = bytes
+    """Changes its reports."""
 
 
 @dataclass(slots=True)
@@ -93,12 +102,14 @@ class Group:
     members: dict[PeerID, int] = field(default_factory=dict)
     cancelled: set[PeerID] = field(default_factory=set)
     closed: bool = False
+    notes: dict[PeerID, bytes] = field(default_factory=dict)
 
 
 class World:
     """Nodes, a directory that names all of them, and an averager that never errs unless told to."""
 
-    def __init__(self, spec: CollectiveSpec, *, steps: int, seed: int = 0) -> None:
+    def __init__(self, spec: CollectiveSpec, *, steps: int, seed: int = 0, batch: int = 8) -> None:
+        self.budget = Budget(steps, batch, RECIPES[spec.recipe]) if spec.recipe else None
         self.spec = spec
         self.schedule = Schedule(spec.fragments, spec.local_steps, steps)
         self.now_s = 0.0
@@ -118,8 +129,8 @@ class World:
         step: int = 0, fragments: list[Fragment] | None = None, work: list[Counter[PeerID]] | None = None,
     ) -> Node:  # fmt: skip
         who = peer(number)
-        core = Collective(
-            who, self.spec, self.schedule,
+        core = (AdaptiveCollective if self.budget else Collective)(
+            who, self.spec, self.budget or self.schedule,
             rng=random.Random(self._rng.random()), founds=founds, kept=fragments is not None,
             step=step, fragments=fragments, halts=True,
         )  # fmt: skip
@@ -177,6 +188,15 @@ class World:
 
     def _do(self, who: PeerID, node: Node, effect: CollectiveEffect) -> None:
         match effect:
+            case TrainStep(_, work) if work:
+                node.positions += work.positions
+                count = len(work.positions)
+                took_s = node.step_s * count / self.budget.batch
+                self._soon(
+                    took_s,
+                    who,
+                    lambda: TimedStep(self.now_s, not node.not_finite, count, took_s, 0.0),
+                )
             case TrainStep():
                 self._soon(node.step_s, who, lambda: self._trained(node))
             case BeginRound():
@@ -198,7 +218,7 @@ class World:
             case AskStatus(other):
                 self._soon(2 * LINK_S, who, lambda: self._status(who, other))
             case FetchState(other, index):
-                self._soon(0.5, who, lambda: self._fetch(who, other, index))
+                self.later(0.5, lambda: self._deliver(who, self._fetch(who, other, index)))
             case Send(other, message):
                 if not self.apart(who, other):
                     self._soon(LINK_S, other, lambda: Received(self.now_s, who, message))
@@ -223,6 +243,9 @@ class World:
             case LookForContacts():
                 self.later(LINK_S, self.tell_contacts)
 
+    def _deliver(self, who: PeerID, event: CollectiveEvent) -> None:
+        self._soon(self.nodes[who].fetch_s, who, lambda: replace(event, now_s=self.now_s))
+
     def _trained(self, node: Node) -> CollectiveEvent:
         node.trained += not node.not_finite
         return Trained(self.now_s, not node.not_finite)
@@ -240,7 +263,9 @@ class World:
         self.nodes[who].newest[index] = donor.newest.get(index, ())
         fragment = donor.core.fragments[index]
         has_ours = who in donor.newest.get(index, ())
-        return StateFetched(self.now_s, index, other, fragment.version, fragment.lines, has_ours)
+        return StateFetched(
+            self.now_s, index, other, fragment.version, fragment.lines, has_ours, fragment.plan
+        )
 
     # --- groups ---
 
@@ -248,7 +273,7 @@ class World:
         index, version = wanted.fragment, wanted.version
         if wanted.alone:
             self.nodes[who].means[index] = Counter({who: wanted.weight})
-            self.feed(who, MeanArrived(self.now_s, index, version, (who,)))
+            self.feed(who, MeanArrived(self.now_s, index, version, (who,), (wanted.note,)))
             return
         key = (index, version, wanted.line)
         group = self.groups.setdefault(key, Group())
@@ -258,6 +283,13 @@ class World:
             self.feed(who, RoundMissed(self.now_s, index, version))
             return
         group.members[who] = wanted.weight
+        group.notes[who] = self.nodes[who].forge(wanted.note)
+        if self.budget:
+            gathering = self.nodes[who].core.gathering
+            wait_s = gathering.ceiling_s if len(group.members) == 1 else gathering.floor_s
+            complete = gathering.peers <= group.members.keys()
+            self.later(0.0 if complete else wait_s, lambda: self._close(group, index, version))
+            return
         if len(group.members) == 1:
             self.later(GATHER_S, lambda: self._close(group, index, version))
         if len(group.members) == sum(n.alive and not n.left for n in self.nodes.values()):
@@ -279,9 +311,9 @@ class World:
                 first = next((w for w in sides if not self.apart(who, w)), who)
                 sides.setdefault(first, {})[who] = weight
         for side in sides.values():
-            self._finish(side, index, version)
+            self._finish(group, side, index, version)
 
-    def _finish(self, side: dict[PeerID, int], index: int, version: int) -> None:
+    def _finish(self, group: Group, side: dict[PeerID, int], index: int, version: int) -> None:
         members = tuple(sorted(side))
         for who in members:
             if len(members) == 1:
@@ -293,6 +325,9 @@ class World:
 
             def arrived(node: Node = node) -> CollectiveEvent:
                 node.means[index] = Counter(side)
-                return MeanArrived(self.now_s, index, version, members)
+                return MeanArrived(
+                    self.now_s, index, version, members, tuple(map(group.notes.get, members))
+                )
 
-            self._soon(node.exchange_s, who, arrived)
+            slowest_s = max(self.nodes[member].exchange_s for member in members)
+            self._soon(slowest_s if self.budget else node.exchange_s, who, arrived)

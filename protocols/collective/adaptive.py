@@ -1,0 +1,400 @@
+"""One peer of a collective run whose work is shared: each round follows a `Plan`.
+
+A step of the run is one global batch, whoever trains it. In addition to the rules of `Collective`:
+  - A member trains the samples of its share, and begins the round at its target. The others join
+    after their current step, and keep what is left as a backlog.
+  - Training continues while the average is in transit, until the assigned samples run out.
+  - Work that is lost with a peer is not credited, so later rounds make up for it.
+  - A peer outside the plan fetches the state, says `Joining`, and enters the next round with an
+    empty update. Nobody waits for its download: rounds grow longer until it has caught up.
+  - A peer on standby fetches nothing until its pause or the run ends.
+  - After a missed round a peer asks where the others are, and retries. After `_RETRIES` it
+    continues alone; if that forks the run, the smaller side gives way as usual.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from murmura.protocols.averaging.events import Gathering
+from murmura.protocols.collective.collective import BROKEN_MAX, CALLED_MAX, Collective
+from murmura.protocols.collective.events import (
+    ApplyMean,
+    AskStatus,
+    BeginRound,
+    CollectiveEffect,
+    CollectiveEvent,
+    DropMean,
+    Job,
+    MeanArrived,
+    StepWork,
+    TimedStep,
+    TrainStep,
+)
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.messages import Joining, Overtaken, PeerStatus, RoundBegins
+from murmura.protocols.collective.plan import (
+    OuterRates,
+    Plan,
+    Report,
+    Share,
+    from_bytes_untrusted,
+    member_name,
+    to_bytes,
+)
+from murmura.protocols.collective.planner import first_plan, next_plan
+from murmura.protocols.collective.progress import Taken
+from murmura.protocols.collective.recipe import Budget
+from murmura.protocols.collective.rounds import Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.workload import Workload
+from murmura.protocols.core import Received, Send
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
+
+_RETRIES: Final = 2
+_EMPTY_WEIGHT: Final = 1e-6
+"""Of an update without samples: the averager takes positive weights only."""
+_JOINING_S: Final = 60.0
+"""How long a `Joining` peer is assumed to be downloading."""
+_CEILING_FLOORS: Final = 5
+
+
+class AdaptiveCollective(Collective):
+    """The core of a run with `collective.recipe`. Such a run has one fragment.
+
+    Args:
+      first_step: where the run starts.
+      options: those of `Collective`.
+    """
+
+    def __init__(
+        self,
+        own: PeerID,
+        spec: CollectiveSpec,
+        budget: Budget,
+        *,
+        first_step: int = 0,
+        **options: Any,
+    ) -> None:
+        super().__init__(own, spec, Schedule(1, spec.local_steps, budget.steps), **options)
+        (self._fragment,) = self.fragments
+        self.budget = budget
+        self.workload = Workload()
+        self._name = member_name(own)
+        self._first_plan = first_plan(budget, first_step)
+        self._now_s = self._begun_s = 0.0
+        self._outcome: tuple[OuterRates, Plan] | None = None
+        """Of the average that has arrived."""
+        self._heard: dict[PeerID, RoundBegins] = {}
+        self._joining: dict[PeerID, tuple[bytes, float]] = {}
+        """The state that each joining peer has, and when it said so."""
+        self._announced = b""
+        self._follow_plan(trained_to=self.step if self._fragment.trained else 0)
+        self._follow_step()
+
+    # --- what the shell reads ---
+
+    @property
+    def plan(self) -> Plan:
+        return self._fragment.plan or self._first_plan
+
+    @property
+    def status(self) -> PeerStatus:
+        """A peer that only follows the run reports step 0, so that its old state outvotes nobody."""
+        return replace(super().status, step=0) if self._is_outside else super().status
+
+    @property
+    def standby_until(self) -> int:
+        """The step at which this peer's standby ends; 0 if it is not on standby."""
+        until = next((item.until for item in self.plan.standby if item.name == self._name), 0)
+        return until if until and self._is_outside and self._members() else 0
+
+    @property
+    def steps_to_average(self) -> int:
+        share = self.share
+        return max(0, -((self._fresh - share.target) // share.batch)) if share else 0
+
+    @property
+    def gathering(self) -> Gathering:
+        """Whom the current round waits for, and for how long."""
+        line, plan, spec = self._fragment.line, self.plan, self._spec
+        ready = {peer for peer, (its, _) in self._joining.items() if its == line}
+        ready |= {peer for peer, call in self._heard.items() if call.line == line}
+        peers = frozenset(self._members()) | ready.intersection(self.contacts)
+        if not plan.shares:
+            return Gathering(peers, spec.gather_floor_s, spec.gather_ceiling_s)
+        # Waiting for one member pays until the others could have done its share themselves.
+        floor_s = max(spec.gather_floor_s, 2 * plan.step_s, plan.round_s / max(2, len(peers)))
+        floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2))
+        return Gathering(peers, floor_s, _CEILING_FLOORS * floor_s)
+
+    # --- the plan ---
+
+    def _follow_plan(self, *, trained_to: int = 0) -> None:
+        """Take on our share. After a restart, skip the samples up to the step that was reached."""
+        self.share = share = self.plan.share_of(self._name)
+        self._planned_s, self._misses, self._has_asked = self._now_s, 0, False
+        if share is None:
+            self.workload.release()
+            return
+        skipped = (
+            max(0, trained_to * self.budget.batch - self.plan.done) * share.target // self._span
+        )
+        self.workload.samples += skipped
+        self.workload.assign(range(share.start, share.start + share.count)[skipped:])
+
+    def _share_first_batch(self) -> None:
+        peers = sorted((self._own, *self.contacts))
+        positions = range(self.plan.done, self.plan.cursor)[peers.index(self._own) :: len(peers)]
+        count = len(positions)
+        self.share = Share(name=self._name, batch=max(1, count), target=count, start=0, count=0)
+        if not self._fragment.trained:
+            self.workload.assign(positions)
+
+    def _members(self) -> list[PeerID]:
+        """Return the other members of the plan that are still in the run."""
+        names = {share.name for share in self.plan.shares}
+        return [peer for peer in self.contacts if not names or member_name(peer) in names]
+
+    @property
+    def _is_over(self) -> bool:
+        return self._fragment.version >= self.budget.steps
+
+    @property
+    def _is_outside(self) -> bool:
+        return bool(self.plan.shares) and self.share is None and not self._is_over
+
+    @property
+    def _span(self) -> int:
+        return sum(share.target for share in self.plan.shares) or self.budget.batch
+
+    @property
+    def _own_step_s(self) -> float:
+        return self.workload.cost.step_s(self.budget.batch)
+
+    @property
+    def _fresh(self) -> int:
+        """Samples that we have trained and not sent."""
+        in_transit = self.workload.handed_in if self._fragment.round != "none" else 0
+        return self.workload.samples - in_transit
+
+    def _position(self, share: Share) -> float:
+        """Estimate the run's progress in steps from our own."""
+        samples = min(self.workload.samples, 2 * share.target) * self._span / max(1, share.target)
+        return (self.plan.done + samples) / self.budget.batch
+
+    # --- events ---
+
+    def start(self, now_s: float) -> list[CollectiveEffect]:
+        self._now_s = self._planned_s = now_s
+        return super().start(now_s)
+
+    def handle(self, event: CollectiveEvent) -> list[CollectiveEffect]:
+        self._now_s = event.now_s
+        if isinstance(event, TimedStep):
+            self.workload.timed_step(event.samples, event.gradient_s, event.overhead_s)
+        effects, line = super().handle(event), self._fragment.line
+        asks = any(isinstance(effect, AskStatus) for effect in effects)
+        is_joining = not self.ready or self._is_outside or self.progress.is_behind
+        if is_joining and (asks or line != self._announced) and not self.standby_until:
+            self._announced = line
+            effects += [Send(peer, Joining(line)) for peer in self.contacts[:CALLED_MAX]]
+        return effects
+
+    def _received(self, event: Received) -> Sequence[CollectiveEffect]:
+        match event.message:
+            case Joining() if event.peer not in self.contacts:
+                return self._stranger(event.now_s)
+            case Joining(line):
+                self._joining[event.peer] = line, event.now_s
+                return ()
+            case Overtaken(0, line) if self._is_outside and event.peer in self._members():
+                return () if line in self._fragment.lines else self._cancel(0)
+            case _:
+                return super()._received(event)
+
+    def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
+        fragment = self._fragment
+        if call.fragment or peer not in self.contacts:
+            return super()._called(now_s, peer, call)
+        self._heard[peer] = call  # it may be for a state that we are about to have
+        if self._is_over or call.line in fragment.lines[1:]:
+            return super()._called(now_s, peer, call)
+        if call.line != fragment.line and (fragment.round == "none" or peer not in self._members()):
+            self.progress.doubt(now_s)
+        return ()
+
+    def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
+        if self.ready and len(status.fragments) == 1 and self._ignores(status):
+            status = PeerStatus(0, ())
+        return super()._status_answered(peer, status)
+
+    def _ignores(self, status: PeerStatus) -> bool:
+        """Rounds may be shorter than a poll, so a different state is not always news."""
+        ours, (theirs,) = self._fragment, status.fragments
+        if theirs.version < self.standby_until:
+            return True
+        if theirs.version < ours.version and (not status.step or theirs.lines[0] in ours.lines):
+            return True
+        in_majority = 2 * len(ours.group) > len(self.contacts) + 1 and self.share is not None
+        is_running = not (self.missed_in_row or self._is_over or self.divergence.halted)
+        return in_majority and is_running and theirs.version <= self.plan.version
+
+    def _mean_arrived(self, event: MeanArrived) -> Sequence[CollectiveEffect]:
+        if dropped := super()._mean_arrived(event):
+            return dropped
+        if self._is_outside and not self._has_asked and not set(event.group) & set(self._members()):
+            self._miss(event.now_s, self._fragment)  # only latecomers: the members have moved on
+            return [DropMean(0)]
+        if len(event.group) > 1:
+            self.workload.timed_round(event.now_s - self._begun_s)
+        reports = dict(zip(map(member_name, event.group), map(_report, event.notes), strict=True))
+        self._outcome = next_plan(self.budget, self.plan, event.version, reports)
+        return ()
+
+    def _miss(self, now_s: float, fragment: Fragment) -> None:
+        super()._miss(now_s, fragment)
+        self._misses += 1
+
+    def _trained(self, *, finite: bool) -> None:
+        is_last = self.plan.version >= self.budget.steps and not self.workload.backlog
+        self.divergence.record(finite=finite, last=is_last)
+        self._broken = 0 if finite else self._broken + 1
+        self._roll_back |= self.divergence.halted or self._broken >= BROKEN_MAX
+        self._fragment.trained += finite
+        if not self.divergence.halted:
+            self.step = self._step_reached()
+
+    def _step_reached(self) -> int:
+        assert self.share is not None
+        return max(self.step, min(int(self._position(self.share)), self.plan.version))
+
+    def _applied(self, now_s: float, fragment: Fragment, *, finite: bool) -> None:
+        super()._applied(now_s, fragment, finite=finite)
+        if finite and self._outcome is not None:
+            fragment.plan, fragment.trained = self._outcome[1], max(0, fragment.trained)
+            self.workload.averaged()
+            self._follow_plan()
+            self._heard = {p: call for p, call in self._heard.items() if call.line == fragment.line}
+            self._joining = {
+                peer: said
+                for peer, said in self._joining.items()
+                if peer not in fragment.group and now_s < said[1] + _JOINING_S
+            }
+
+    def _adopted(self, fragment: Fragment, taken: Taken, *, counted: bool) -> None:
+        super()._adopted(fragment, taken, counted=counted)
+        fragment.plan, fragment.group, fragment.trained = taken.plan, (), max(0, fragment.trained)
+        self.step = min(self.budget.steps, max(taken.version, self._first_plan.version - 1))
+        if not self._is_over:  # our own side of a fork may have been further
+            fragment.round_version, fragment.cancelled, fragment.called_to = taken.version, 0, 0
+        if counted:
+            self.workload.averaged()
+        else:
+            self.workload.release()
+        self._follow_plan()
+
+    # --- what to do next ---
+
+    def _follow_step(self) -> None:
+        """Only the final average ends the run."""
+        if not self._is_over and self._fragment.round == "none":
+            self.step = min(self.step, self.budget.steps - 1)
+
+    def _follow_calls(self) -> None:
+        """Calls are looked at in `_train_or_average`."""
+
+    def _hear_round(self, index: int, version: int) -> None:
+        for peer in self._members()[:1]:
+            self._heard[peer] = RoundBegins(index, version, self._fragment.line)
+
+    def _next_due(self, index: int, after: int) -> int:
+        return max(self.plan.version, self._fragment.round_version + 1)
+
+    def _may_apply(self, fragment: Fragment) -> bool:
+        return True
+
+    def _is_blocked(self) -> bool:
+        return self._fragment.round != "none" and not self.workload.backlog
+
+    def _apply(self, index: int) -> ApplyMean:
+        assert self._outcome is not None
+        rates, plan = self._outcome
+        overlapped = self._fragment.trained > self._fragment.handed_in
+        return replace(super()._apply(index), overlapped=overlapped, rates=rates, plan=plan)
+
+    def _train_or_average(self, now_s: float) -> Job | None:
+        if self._is_over:
+            return super()._train_or_average(now_s)
+        if self.share is None and not self.plan.shares:
+            self._share_first_batch()
+        share = self.share
+        if self._fragment.round == "none" and not self._must_ask_before(0):
+            is_due = self._is_share_due(share) if share else self._is_entry_due()
+            if is_due:
+                return self._begin(0)
+        if share is None or not self.workload.backlog or self.step >= self.budget.steps:
+            return None
+        progress = min(self._position(share), self.budget.steps - 1)
+        positions = self.workload.take(min(share.batch, self.budget.batch))
+        return TrainStep(
+            self._step_reached() - 1, StepWork(positions, progress, self.plan.lr_scale)
+        )
+
+    def _call(self) -> int:
+        """Return the version under which others have begun this round, or 0."""
+        fragment = self._fragment
+        valid = range(self._next_due(0, 0), self.plan.version + _RETRIES)
+        calls = (call.version for call in self._heard.values() if call.line == fragment.line)
+        return max((version for version in calls if version in valid), default=0)
+
+    def _is_share_due(self, share: Share) -> bool:
+        if self._fresh >= share.target or not self.workload.backlog:
+            return True
+        # Nobody can cut our work short by calling early, and the last round has no successor.
+        needed = 1.0 if self.plan.version >= self.budget.steps else 0.5
+        is_late = self._now_s - self._planned_s >= needed * self.plan.round_s
+        return bool(self._fresh and self._call()) and (
+            is_late or self._fresh >= needed * share.target
+        )
+
+    def _is_entry_due(self) -> bool:
+        """Enter the members' round, or take the run over if they are gone or silent."""
+        if self.standby_until:
+            return False
+        if self._call():
+            return True
+        silent_at_s = self._planned_s + 3 * self.plan.round_s + self._spec.gather_ceiling_s
+        if self._members() and self._now_s < silent_at_s:
+            self._lost_until_s = silent_at_s
+            return False
+        if not self._has_asked:
+            self._has_asked = True
+            self.progress.doubt(self._now_s)
+        return self.progress.settled
+
+    def _begin(self, index: int) -> BeginRound:
+        if not self._is_over:
+            self._fragment.called_to = self._call() or self._next_due(index, self.step)
+            self.step = min(self.budget.steps, self._fragment.called_to)
+            self.joined_early += self.steps_to_average > 0
+        peers = self.gathering.peers
+        report = self.workload.hand_in(joining=not peers.issuperset(self._joining))
+        self._begun_s = self._now_s
+        return replace(
+            super()._begin(index),
+            weight=min(report.samples, self._spec.averaging.weight_max) or _EMPTY_WEIGHT,
+            alone=not peers or self._misses >= _RETRIES,
+            note=to_bytes(report),
+        )
+
+
+def _report(note: bytes) -> Report:
+    """A malformed report counts as empty at every member. Its relay may be the one to blame."""
+    try:
+        return from_bytes_untrusted(Report, note)
+    except RemoteProtocolError:
+        return Report()

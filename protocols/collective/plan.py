@@ -1,0 +1,119 @@
+"""The plan of one round of an adaptive run, and the reports from which it is derived.
+
+The plan is part of the outer state: members derive it, and everybody else fetches it.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from dataclasses import dataclass
+from typing import Annotated, Final, TypeAlias, TypeVar
+
+import msgpack
+
+from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Range, SchemaError, Size, decode, encode
+from murmura.protocols.verification.probation import NAME_BYTES
+
+PLAN_BYTES: Final = 16 * 1024
+SECONDS_MAX: Final = 1e6
+STRETCH_MAX: Final = 64
+Seconds: TypeAlias = Annotated[float, Range(0.0, SECONDS_MAX)]
+Count: TypeAlias = Annotated[int, Range(0, 1 << 56)]
+Name: TypeAlias = Annotated[bytes, Size(NAME_BYTES, NAME_BYTES)]
+
+
+@functools.lru_cache(maxsize=1024)
+def member_name(peer: PeerID) -> bytes:
+    """Return the short hash that stands for a peer in an outer state."""
+    return hashlib.blake2b(b"murmura member" + peer, digest_size=NAME_BYTES).digest()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """What a peer states when it joins a round. Times are 0 until they have been measured."""
+
+    samples: Count = 0
+    """The work in its update."""
+    backlog: Count = 0
+    """Samples that are assigned to it and not trained yet."""
+    sample_s: Seconds = 0.0
+    overhead_s: Seconds = 0.0
+    """A step on n samples takes `overhead_s + n * sample_s`."""
+    link_s: Seconds = 0.0
+    """The recent time from joining a round to its result."""
+    best_link_s: Seconds = 0.0
+    """The shortest such time in any group. It is long only if the peer's own link is slow."""
+    joining: bool = False
+    """Some peer is still downloading the state."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Share:
+    """One member's part of a round."""
+
+    name: Name
+    batch: Annotated[int, Range(1, 1 << 24)]
+    target: Count
+    """Samples to train before averaging."""
+    start: Count
+    count: Count
+    """Its new samples, as positions in the run's order. Those beyond the target fill the overlap."""
+    backlog: Count = 0
+    sample_s: Seconds = 0.0
+    """The measured cost that the plan accepts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Standby:
+    """A peer that would slow the run down, and the step at which it may try again."""
+
+    name: Name
+    until: Count
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    version: Count
+    """The run's step at the end of this round."""
+    done: Count
+    """Samples that have been trained and averaged."""
+    cursor: Count
+    """The first position that is not assigned yet."""
+    shares: Annotated[tuple[Share, ...], Size(0, MEMBERS_MAX)] = ()
+    """In order of seniority. Empty in the first round, which everybody present shares."""
+    standby: Annotated[tuple[Standby, ...], Size(0, MEMBERS_MAX)] = ()
+    lr_scale: Annotated[float, Range(0.0, 100.0)] = 1.0
+    round_s: Seconds = 0.0
+    step_s: Seconds = 0.0
+    """The expected time of the round, and of the slowest member's step."""
+    stretch: Annotated[int, Range(1, STRETCH_MAX)] = 1
+    """The round is this many times longer than the best, so that a joining peer can catch up."""
+
+    def share_of(self, name: bytes) -> Share | None:
+        return next((share for share in self.shares if share.name == name), None)
+
+
+@dataclass(frozen=True, slots=True)
+class OuterRates:
+    rate: float
+    momentum: float
+
+
+T = TypeVar("T", Plan, Report)
+
+
+def to_bytes(value: Plan | Report) -> bytes:
+    return bytes(msgpack.packb(encode(value)))
+
+
+def from_bytes_untrusted(shape: type[T], raw: bytes) -> T:
+    """Raises RemoteProtocolError."""
+    try:
+        return decode(shape, unpack_untrusted(raw))
+    except SchemaError as error:
+        raise RemoteProtocolError(f"not a {shape.__name__}: {error}") from error

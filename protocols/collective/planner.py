@@ -1,0 +1,182 @@
+"""Derive the next round's plan from the last one and the reports that its group agreed on.
+
+This is a pure function, so every member gets the same plan. Reports are untrusted:
+  - A peer is credited with no more samples than the plan assigned to it.
+  - Its speed counts as at most `SPEED_RATIO_MAX` times the others' median, or as what it had before.
+  - The most senior member is never put on standby.
+"""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.collective.plan import (
+    SECONDS_MAX,
+    STRETCH_MAX,
+    OuterRates,
+    Plan,
+    Report,
+    Share,
+    Standby,
+)
+from murmura.protocols.collective.recipe import (
+    OVERLAP_MAX,
+    ROUNDS_MIN,
+    Budget,
+    Cost,
+    Setup,
+    best_setup,
+    lr_scale,
+    outer_rates,
+)
+
+SPEED_RATIO_MAX: Final = 8.0
+_STANDBY_GAIN: Final = 1.1
+"""Peers go on standby only if the run is at least this much faster without them."""
+_RETRY_ROUNDS: Final = 50
+"""A standby lasts at least as long as this many rounds with that peer, so retries cost little."""
+_SAMPLE_S_MIN: Final = 1e-9
+
+
+@dataclass(frozen=True, slots=True)
+class _Member:
+    name: bytes
+    report: Report
+    """With its samples and backlog capped."""
+    cost: Cost
+
+
+def first_plan(budget: Budget, step: int = 0) -> Plan:
+    """Return the plan of a run that starts at `step`: one global batch."""
+    return Plan(version=step + 1, done=step * budget.batch, cursor=(step + 1) * budget.batch)
+
+
+def next_plan(
+    budget: Budget, plan: Plan, version: int, reports: Mapping[bytes, Report]
+) -> tuple[OuterRates, Plan]:
+    """Return the outer rates of the round that has ended at `version`, and the next round's plan."""
+    everybody = _members(plan, reports)
+    credited = [member.report.samples for member in everybody]
+    done = min(budget.samples, plan.done + sum(credited) if plan.shares else plan.cursor)
+    members, setup, link_s, pause = _best_group(budget, everybody)
+    until = min(budget.steps, version + pause)
+    standby = [old for old in plan.standby if old.until > version and old.name not in reports]
+    standby += [Standby(member.name, until) for member in everybody if member not in members]
+    joining = 2 * sum(member.report.joining for member in members) >= len(members)
+    stretch = min(STRETCH_MAX, 2 * plan.stretch) if joining else 1
+
+    # Rounds start short, because nothing has been measured yet.
+    span = min(stretch * sum(setup.targets), budget.samples // ROUNDS_MIN, 2 * done)
+    targets = [
+        batch * max(1, round(target / batch * span / sum(setup.targets)))
+        for batch, target in zip(setup.batches, setup.targets, strict=True)
+    ]
+    overlap = min(OVERLAP_MAX, 1.5 * link_s / setup.compute_s)
+    wanted = [
+        n + b * math.ceil(overlap * n / b) for b, n in zip(setup.batches, targets, strict=True)
+    ]
+    ends_at = max(version + 1, (done + sum(targets)) // budget.batch)
+    if is_last := ends_at >= budget.steps:
+        wanted = [-(-(budget.samples - done) * target // sum(targets)) for target in targets]
+
+    shares, cursor = [], plan.cursor
+    free = max(0, budget.samples - done - sum(member.report.backlog for member in members))
+    for member, batch, target, want in zip(members, setup.batches, targets, wanted, strict=True):
+        backlog = member.report.backlog
+        count = min(max(0, want - backlog), free - (cursor - plan.cursor))
+        share = Share(
+            name=member.name,
+            batch=batch,
+            target=backlog + count if is_last else min(target, backlog + count),
+            start=cursor,
+            count=count,
+            backlog=backlog,
+            sample_s=member.cost.sample_s if member.report.sample_s else 0.0,
+        )
+        shares.append(share)
+        cursor += count
+    steps_s = [m.cost.step_s(share.batch) for m, share in zip(members, shares, strict=True)]
+    length = sum(share.target for share in shares) / sum(setup.targets)
+    return outer_rates(budget.recipe, credited), Plan(
+        version=min(budget.steps, ends_at),
+        done=done,
+        cursor=cursor,
+        shares=tuple(shares),
+        standby=tuple(standby[-MEMBERS_MAX:]),
+        lr_scale=lr_scale(budget, setup),
+        round_s=min(SECONDS_MAX, setup.compute_s * length),
+        step_s=min(SECONDS_MAX, max(steps_s)),
+        stretch=stretch,
+    )
+
+
+def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
+    """Cap the reports, and order them by seniority."""
+    shares = {share.name: share for share in plan.shares if share.name in reports}
+    measured = {
+        name: Cost(max(_SAMPLE_S_MIN, report.sample_s), report.overhead_s)
+        for name, report in sorted(reports.items())
+        if report.sample_s
+    }
+    ranked = sorted(measured, key=lambda name: measured[name].sample_s)
+    members = []
+    for name in (*shares, *sorted(reports.keys() - shares.keys())):
+        report, share = reports[name], shares.get(name)
+        assigned = share.backlog + share.count if share else 0
+        samples = min(report.samples, assigned)
+        report = replace(report, samples=samples, backlog=min(report.backlog, assigned - samples))
+        others = [measured[other] for other in ranked if other != name]
+        cost = measured.get(name, Cost(1.0))
+        if others:
+            usual = others[len(others) // 2]
+            cost = _capped(measured.get(name, usual), usual, share.sample_s if share else 0.0)
+        members.append(_Member(name, report, cost))
+    return members
+
+
+def _capped(cost: Cost, usual: Cost, accepted_s: float) -> Cost:
+    ratio = max(SPEED_RATIO_MAX, usual.sample_s / accepted_s if accepted_s else 0.0)
+    return Cost(
+        max(cost.sample_s, usual.sample_s / ratio), max(cost.overhead_s, usual.overhead_s / ratio)
+    )
+
+
+def _best_group(
+    budget: Budget, everybody: Sequence[_Member]
+) -> tuple[Sequence[_Member], Setup, float, int]:
+    """Return the members worth waiting for, their setup and link time, and the others' pause in steps."""
+    links_s = [member.report.link_s for member in everybody if member.report.link_s]
+    link_s = statistics.median_low(links_s) if links_s else 0.0
+    worst_s = max(member.report.best_link_s for member in everybody)
+
+    def option(group: Sequence[_Member]) -> tuple[Sequence[_Member], Setup, float]:
+        share = max(member.report.best_link_s for member in group) / worst_s if worst_s else 1.0
+        its_link_s = link_s * share if len(group) > 1 else 0.0
+        return (
+            group,
+            best_setup(budget, tuple(member.cost for member in group), its_link_s),
+            its_link_s,
+        )
+
+    whole = option(everybody)
+    known = [member for member in everybody[1:] if member.report.link_s and member.report.sample_s]
+    if not known:
+        return *whole, 0
+    slowest_s = max(member.cost.step_s(1) for member in known)
+    suspects = (
+        frozenset(m.name for m in known if 2 * m.report.best_link_s > worst_s),
+        frozenset(m.name for m in known if 2 * m.cost.step_s(1) > slowest_s),
+        frozenset(m.name for m in known),
+    )
+    groups = ([m for m in everybody if m.name not in left] for left in dict.fromkeys(suspects))
+    best = max(map(option, groups), key=lambda found: found[1].useful_samples_per_s)
+    speed = best[1].useful_samples_per_s
+    if speed < _STANDBY_GAIN * whole[1].useful_samples_per_s:
+        return *whole, 0
+    pause = int(_RETRY_ROUNDS * max(link_s, slowest_s) * speed / budget.batch)
+    return *best, max(1, budget.steps // ROUNDS_MIN, pause)

@@ -1,0 +1,163 @@
+"""Choose batch sizes, round length and outer rates for the machines of a run.
+
+Larger batches and longer rounds raise the throughput, but each sample teaches less. `best_setup`
+maximizes the product of the two. docs/scaling.md has the measurements behind the constants.
+
+Peers must get identical results, so only exactly rounded operations are used: no `sum` of floats,
+powers or logarithms. For the same reason, changed constants need a new recipe name.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from murmura.protocols.collective.plan import OuterRates
+
+OVERLAP_MAX: Final = 0.5
+"""The share of a round that may be trained while the previous average is in transit."""
+ROUNDS_MIN: Final = 8
+_OVERLAP_COST: Final = 0.25
+"""Overlapped communication still costs this share of its time, in CPU and stale gradients."""
+_ALONE_S: Final = 10.0
+"""The round of a peer that is alone, which is how long a joining peer waits."""
+_GROWTHS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 32, 64)
+_LOCAL_STEPS: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128, 256, 512, 1024, 4096)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Recipe:
+    """How one kind of training responds to being shared."""
+
+    steps_needed: float
+    """With this many optimizer steps in all, a sample teaches half as much as with very many."""
+    rounds_needed: float
+    """The same for the number of rounds of a large group."""
+    peer_cost: float
+    """The further loss for each added peer."""
+    local_steps_min: int
+    momentum_share: float
+    """How much of the outer gain comes from momentum; the rest comes from the rate."""
+
+
+RECIPES: Final = {
+    "pretraining": Recipe(
+        steps_needed=250, rounds_needed=20, peer_cost=0.04, local_steps_min=8, momentum_share=1.0
+    ),
+    "fine-tuning": Recipe(
+        steps_needed=40, rounds_needed=4, peer_cost=0.04, local_steps_min=1, momentum_share=0.0
+    ),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """The work of a run: `steps` global batches."""
+
+    steps: int
+    batch: int
+    recipe: Recipe
+
+    @property
+    def samples(self) -> int:
+        return self.steps * self.batch
+
+
+@dataclass(frozen=True, slots=True)
+class Cost:
+    """The speed of one machine."""
+
+    sample_s: float
+    overhead_s: float = 0.0
+
+    def step_s(self, batch: int) -> float:
+        return self.overhead_s + batch * self.sample_s
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """One way to run a round; the tuples have an item for each machine."""
+
+    batches: tuple[int, ...]
+    targets: tuple[int, ...]
+    """Samples per round."""
+    compute_s: float
+    round_s: float
+    efficiency: float
+    """What a sample teaches, relative to one machine with the run's own batch size."""
+
+    @property
+    def useful_samples_per_s(self) -> float:
+        return self.efficiency * sum(self.targets) / self.round_s
+
+
+@functools.lru_cache(maxsize=64)
+def best_setup(budget: Budget, costs: tuple[Cost, ...], link_s: float) -> Setup:
+    """Return the setup that reaches a given loss soonest, if averaging takes `link_s`."""
+    if len(costs) == 1:
+        steps = min(int(_ALONE_S / costs[0].step_s(budget.batch)), budget.steps // (8 * ROUNDS_MIN))
+        return _setup(budget, costs, (budget.batch,), max(1, steps), 0.0)
+    speed = math.fsum(1 / cost.sample_s for cost in costs)
+    exact = [budget.batch / cost.sample_s / speed for cost in costs]
+    splits = (tuple(min(budget.batch, max(1, round(g * b))) for b in exact) for g in _GROWTHS)
+    return _climb(_climb(_lengths(budget, costs, split, link_s)) for split in dict.fromkeys(splits))
+
+
+def _lengths(
+    budget: Budget, costs: Sequence[Cost], batches: tuple[int, ...], link_s: float
+) -> Iterator[Setup]:
+    longest = max(1, budget.samples // (ROUNDS_MIN * sum(batches)))
+    least = budget.recipe.local_steps_min
+    for steps in dict.fromkeys(min(max(steps, least), longest) for steps in _LOCAL_STEPS):
+        yield _setup(budget, costs, batches, steps, link_s)
+
+
+def _climb(setups: Iterator[Setup]) -> Setup:
+    """Return the best of a series that rises and then falls, apart from rounding."""
+    best, worse = next(setups), 0
+    for setup in setups:
+        if setup.useful_samples_per_s > best.useful_samples_per_s:
+            best, worse = setup, 0
+        elif (worse := worse + 1) > 1:
+            break
+    return best
+
+
+def _setup(
+    budget: Budget, costs: Sequence[Cost], batches: tuple[int, ...], steps: int, link_s: float
+) -> Setup:
+    """The member with the largest batch takes `steps`; the others take as many as fit that time."""
+    steps_s = [cost.step_s(batch) for cost, batch in zip(costs, batches, strict=True)]
+    largest = max(batches)
+    pace_s = steps * min(s for s, batch in zip(steps_s, batches, strict=True) if batch == largest)
+    counts = [max(1, round(pace_s / step_s)) for step_s in steps_s]
+    targets = tuple(count * batch for count, batch in zip(counts, batches, strict=True))
+    compute_s = max(count * step_s for count, step_s in zip(counts, steps_s, strict=True))
+    hidden_s = (1 - _OVERLAP_COST) * min(link_s, OVERLAP_MAX * compute_s)
+    recipe, peers, rounds = budget.recipe, effective_peers(targets), budget.samples / sum(targets)
+    # Long runs are limited by the batch size itself rather than by the number of steps.
+    needed = max(recipe.steps_needed, 0.05 * budget.steps)
+    by_batch = (1 + needed / budget.steps) / (1 + needed / min(budget.steps, rounds * steps))
+    drift = (1 - 1 / peers) * recipe.rounds_needed / rounds + recipe.peer_cost * (peers - 1)
+    return Setup(batches, targets, compute_s, compute_s + link_s - hidden_s, by_batch / (1 + drift))
+
+
+def effective_peers(samples: Sequence[int]) -> float:
+    """Return the number of equal peers whose average has as little noise as this weighted one."""
+    return max(1.0, sum(samples) * sum(samples) / max(1, sum(n * n for n in samples)))
+
+
+def lr_scale(budget: Budget, setup: Setup) -> float:
+    """Return the factor on the inner learning rate for the members' smaller batches."""
+    weighted = sum(b * n for b, n in zip(setup.batches, setup.targets, strict=True))
+    return math.sqrt(math.sqrt(weighted / sum(setup.targets) / budget.batch))
+
+
+def outer_rates(recipe: Recipe, samples: Sequence[int]) -> OuterRates:
+    """Averaging M noisy updates shortens them by about the root of M; the outer step restores that."""
+    gain = math.sqrt(effective_peers(samples))
+    momentum = recipe.momentum_share * (1 - 1 / gain)
+    return OuterRates(gain * (1 - momentum), momentum)

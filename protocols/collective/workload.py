@@ -1,0 +1,81 @@
+"""One peer's part of an adaptive run: the samples assigned to it, and how fast it gets through them."""
+
+from __future__ import annotations
+
+import statistics
+from collections import deque
+from typing import Final
+
+from murmura.protocols.collective.plan import SECONDS_MAX, Report
+from murmura.protocols.collective.recipe import Cost
+
+_RECENT_STEPS: Final = 32
+_RECENT_ROUNDS: Final = 3
+
+
+class Workload:
+    def __init__(self) -> None:
+        self.samples = 0
+        """Trained, and in no average yet."""
+        self.handed_in = 0
+        """Those of them that are in the latest update."""
+        self._assigned: deque[range] = deque()
+        self._steps: deque[Cost] = deque(maxlen=_RECENT_STEPS)
+        self._links_s: deque[float] = deque(maxlen=_RECENT_ROUNDS)
+        self._best_link_s = SECONDS_MAX
+
+    @property
+    def backlog(self) -> int:
+        return sum(map(len, self._assigned))
+
+    def assign(self, positions: range) -> None:
+        if positions:
+            self._assigned.append(positions)
+
+    def release(self) -> None:
+        """Give up the samples that are not trained yet."""
+        self._assigned.clear()
+
+    def take(self, count: int) -> tuple[int, ...]:
+        """Return the positions of the next batch."""
+        taken: list[int] = []
+        while self._assigned and (missing := count - len(taken)):
+            first = self._assigned.popleft()
+            taken += first[:missing]
+            if rest := first[missing:]:
+                self._assigned.appendleft(rest)
+        self.samples += len(taken)
+        return tuple(taken)
+
+    def averaged(self) -> None:
+        self.samples, self.handed_in = self.samples - self.handed_in, 0
+
+    def timed_step(self, samples: int, gradient_s: float, overhead_s: float) -> None:
+        self._steps.append(
+            Cost(min(SECONDS_MAX, gradient_s / samples), min(SECONDS_MAX, overhead_s))
+        )
+
+    def timed_round(self, seconds: float) -> None:
+        self._links_s.append(min(SECONDS_MAX, seconds))
+        self._best_link_s = min(self._best_link_s, seconds)
+
+    @property
+    def cost(self) -> Cost:
+        """The median of the recent steps, which ignores warm-up and pauses; zero before the first."""
+        return Cost(
+            statistics.median_low([step.sample_s for step in self._steps] or [0.0]),
+            statistics.median_low([step.overhead_s for step in self._steps] or [0.0]),
+        )
+
+    def hand_in(self, *, joining: bool) -> Report:
+        self.handed_in, cost = self.samples, self.cost
+        linked = len(self._links_s) > 1  # the first round includes connecting
+        return Report(
+            samples=self.samples,
+            backlog=self.backlog,
+            sample_s=cost.sample_s,
+            overhead_s=cost.overhead_s,
+            link_s=min(self._links_s) if linked else 0.0,
+            best_link_s=self._best_link_s if linked else 0.0,
+            joining=joining,
+        )

@@ -1,0 +1,139 @@
+"""Runs whose work is shared, in virtual time. One machine needs a second per step."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from murmura.protocols.collective.plan import Report, to_bytes
+from murmura.protocols.collective.planner import SPEED_RATIO_MAX
+from murmura.protocols.collective.rounds import Fragment
+from murmura.protocols.collective.settings import CollectiveSpec
+from tests.sim.collective.test_seeds import add, come, cut, heal, kill, miss
+from tests.sim.collective.world import World
+
+STEPS = 1000
+SAMPLES = 8 * STEPS
+
+
+def started(peers, steps=STEPS, exchange_s=0.2):
+    world = World(CollectiveSpec(recipe="pretraining", peers_to_start=peers), steps=steps)
+    for number in range(peers):
+        world.add(number, founds=number == 0, exchange_s=exchange_s)
+    return world
+
+
+def finish(world):
+    """Return when the first peer had the final model, after checking that all get the same."""
+    cores = [node.core for node in world.nodes.values() if node.alive and not node.left]
+    while not any(core.finished for core in cores) and world.now_s < 10 * STEPS:
+        world.run(world.now_s + 1)
+    took_s = world.now_s
+    world.run(took_s + 1000)
+    assert all(core.finished for core in cores)
+    assert len({(core.fragments[0].line, core.plan) for core in cores}) == 1
+    assert not any(node.blamed for node in world.nodes.values())
+    return took_s
+
+
+def trained(world):
+    return sorted(position for node in world.nodes.values() for position in node.positions)
+
+
+@pytest.mark.parametrize("steps", [1, 2, 7, STEPS])
+@pytest.mark.parametrize("peers", [1, 2, 4, 8])
+def test_peers_train_every_sample_once_in_their_share_of_the_time(peers, steps):
+    world = started(peers, steps)
+    assert finish(world) < 1.05 * steps / peers + 5
+    assert trained(world) == list(range(8 * steps))
+
+
+@pytest.mark.parametrize("peers", [1, 3])
+@pytest.mark.parametrize("fetch_s", [0.0, 20.0])
+def test_a_joiner_shortens_the_run_and_nobody_waits_for_its_download(peers, fetch_s):
+    world = started(peers)
+    world.run(20)
+    world.add(9, exchange_s=0.2).fetch_s = fetch_s
+    assert finish(world) < STEPS / (peers + 1) + 30 + 2 * fetch_s
+    assert len(set(trained(world))) == len(trained(world)) > 0.995 * SAMPLES
+
+
+@pytest.mark.parametrize("peers", [1, pytest.param(3, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("step_s", "exchange_s"), [(4, 0.2), (30, 0.2), (500, 0.2), (1, 100.0)])
+def test_a_slow_machine_or_link_costs_no_more_than_measuring_it(peers, step_s, exchange_s):
+    steps = 4 * STEPS
+    world = started(peers, steps)
+    world.run(20)
+    world.add(9, step_s=step_s, exchange_s=exchange_s)
+    measuring_s = 0.5 * step_s + 5 * exchange_s
+    helps = 0.8 / step_s if step_s == 4 else 0.0
+    assert finish(world) < 1.02 * steps / (peers + helps) + measuring_s
+
+
+def test_a_peer_on_standby_takes_over_when_the_others_leave():
+    world = started(1)
+    world.run(20)
+    slow = world.add(1, exchange_s=200.0)
+    while not slow.core.standby_until and world.now_s < 2000:
+        world.run(world.now_s + 1)
+    assert slow.core.standby_until
+    world.kill(0)
+    finish(world)
+    assert slow.core.plan.done == SAMPLES
+
+
+def test_the_work_of_a_killed_peer_is_made_up():
+    world = started(3)
+    world.run(100)
+    world.kill(2)
+    finish(world)
+    assert sum(next(iter(world.nodes.values())).work[0].values()) == pytest.approx(SAMPLES, abs=8)
+
+
+@pytest.mark.parametrize("honest", [1, 3])
+@pytest.mark.parametrize("sample_s", [0.125, 1e-12, None])
+def test_claimed_work_cannot_end_the_run(honest, sample_s):
+    world = started(honest)
+    world.run(10)
+    liar = world.add(9, step_s=1e-3, exchange_s=0.2)
+    lie = Report(samples=1 << 50, backlog=1 << 50, sample_s=sample_s, link_s=0.2, best_link_s=0.2)
+    liar.forge = lambda note: to_bytes(lie)
+    finish(world)
+    assert len(trained(world)) - len(liar.positions) > SAMPLES / (1 + 2 * SPEED_RATIO_MAX)
+
+
+def test_a_lone_peer_resumes_in_the_middle_of_a_round():
+    before = started(1)
+    before.run(100.5)
+    (node,) = before.nodes.values()
+    old, step = node.core.fragments[0], node.core.step
+    assert old.trained
+    world = World(before.spec, steps=STEPS)
+    kept = replace(Fragment(old.version, old.lines), trained=old.trained, plan=old.plan)
+    world.add(0, step=step, fragments=[kept])
+    finish(world)
+    assert trained(world) == list(range(8 * step, SAMPLES))
+
+
+def drawn(seed):
+    rng = random.Random(seed)
+    spec = CollectiveSpec(recipe=rng.choice(("pretraining", "fine-tuning")))
+    world = World(spec, steps=rng.choice((30, 200, 400)), seed=seed, batch=rng.choice((1, 8)))
+    for number in range(rng.randint(2, 6)):
+        add(world, rng, number)
+    for _ in range(rng.randint(0, 8)):
+        world.run(world.now_s + rng.uniform(1.0, 20.0))
+        rng.choice((kill, come, cut, heal, miss, come))(world, rng)
+    heal(world, rng)
+    world.missing = lambda who, fragment, version: False
+    return world
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_under_faults_all_end_with_one_state_that_has_the_work(seed):
+    world = drawn(seed)
+    finish(world)
+    last = next(node for node in world.nodes.values() if node.alive)
+    assert last.core.plan.done >= 0.8 * world.budget.samples
+    for who, samples in last.work[0].items():
+        assert samples < len(world.nodes[who].positions) + 1
