@@ -33,9 +33,11 @@ FIRST_STEP_S: Final = 600.0
 """By then a node that trains at all has taken a step, on any machine."""
 LEAVE_S: Final = 120.0
 _ASK_EVERY_S: Final = 0.3
-TEXT: Final = (
-    "Dear Anna, the plums are ripe, and the dog has found your other glove. Come soon.\n" * 2000
+TEXT: Final = "".join(
+    f"Dear Anna, {count} plums are ripe, and the dog has found your other glove. Come soon.\n"
+    for count in range(2000)
 )
+"""The lines differ, because duplicates of validation data are not trained on."""
 RUN: Final = """\
 name = "letters"
 {data}

@@ -21,6 +21,7 @@ from typing import Any, Final
 import click
 
 from benchmarks.workers import processor
+from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.threads import load_torch
 
 TEXT: Final = Path(__file__).resolve().parents[2] / "swarm"
@@ -31,6 +32,7 @@ CONTEXT: Final = 64
 BATCH: Final = 24
 OWN_BATCH: Final = 8
 """Of each node that has the whole model."""
+_EVALUATION: Final = {"evaluate_every": 0, "evaluation_samples": 16}
 AT_MOST: Final = {"loss_difference": 1e-3, "parameter_difference": 1e-4}
 RATIO_MIN: Final = 0.85
 
@@ -89,13 +91,14 @@ def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0
         train_reference,
     )
 
-    values = {"steps": steps, "context": CONTEXT, "batch": BATCH, "microbatches": BATCH, "evaluate_every": 0}  # fmt: skip
+    values = {"steps": steps, "context": CONTEXT, "batch": BATCH, "microbatches": BATCH, **_EVALUATION}  # fmt: skip
     run_file = write_run(folder / "run.toml", str(text), model, values, stages=STAGES)
-    tuned = folder / "tuned"
-    nodes = train(folder, run_file, count=STAGES, step_tokens=BATCH * CONTEXT, tuned=tuned)
     run = read_run_file(run_file)
+    length, tuned = mean_length(run), folder / "tuned"
+    nodes = train(folder, run_file, count=STAGES, step_tokens=BATCH * length, tuned=tuned)
     dataset = load_dataset(run)
     reference = train_reference(run, dataset)
+    alone = reference.tokens_per_second * length / CONTEXT  # it counts full-length sequences
     found = build_whole(tuned, seed=0)
     loss, wanted = held_out_loss(found, run, dataset), reference.held_out[steps]
     parameters = {name: tensor.detach() for name, tensor in found.named_parameters()}
@@ -105,12 +108,10 @@ def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0
         "loss_difference": abs(loss - wanted),
         "parameter_difference": parameter_difference(parameters, reference.parameters),
         "tokens_per_second": round(nodes.tokens_per_second, 1),
-        "throughput_ratio_to_one_process": round(
-            nodes.tokens_per_second / reference.tokens_per_second, 3
-        ),
+        "throughput_ratio_to_one_process": round(nodes.tokens_per_second / alone, 3),
         "join_seconds": round(nodes.join_seconds, 1),
         "memory_mb": nodes.memory_mb,
-        "planned": planned(run_file, STAGES, CONTEXT),
+        "planned": planned(run_file, STAGES, length),
     }
 
 
@@ -124,11 +125,12 @@ def collective(
     from murmura.swarm.learner.task import open_task
 
     local = max(1, steps // 2)
-    values = {"steps": steps, "context": CONTEXT, "batch": OWN_BATCH, "evaluate_every": 0, "local_steps": local, "peers_to_start": 2}  # fmt: skip
+    values = {"steps": steps, "context": CONTEXT, "batch": OWN_BATCH, **_EVALUATION, "local_steps": local, "peers_to_start": 2}  # fmt: skip
     run_file = write_run(folder / "run.toml", str(text), model, values, rank=rank)
-    step_tokens, tuned = 2 * OWN_BATCH * CONTEXT, folder / "tuned"
-    nodes = train(folder, run_file, count=2, step_tokens=step_tokens, tuned=tuned, merged=rank > 0)
     run = read_run_file(run_file)
+    length = mean_length(run)
+    step_tokens, tuned = 2 * OWN_BATCH * length, folder / "tuned"
+    nodes = train(folder, run_file, count=2, step_tokens=step_tokens, tuned=tuned, merged=rank > 0)
     task = open_task(run)
     sent = sum(section["bytes_exchanged"] for section in nodes.sections)
     return {
@@ -139,8 +141,18 @@ def collective(
         "tokens_per_second": round(nodes.tokens_per_second, 1),
         "join_seconds": round(nodes.join_seconds, 1),
         "memory_mb": nodes.memory_mb,
-        "planned": planned(run_file, 2, CONTEXT),
+        "planned": planned(run_file, 2, length),
     }
+
+
+def mean_length(run: RunSpec) -> float:
+    """Return the mean number of tokens in a training sequence. The context is only their maximum."""
+    from murmura.swarm.corpus.opening import open_text
+    from murmura.swarm.corpus.split import Corpus
+
+    corpus = open_text(run)
+    assert isinstance(corpus, Corpus)
+    return len(corpus.start) + float(corpus.training["length"].mean())
 
 
 def broken_bounds(pipeline: Mapping[str, Any], *, any_speed: bool) -> Iterator[str]:

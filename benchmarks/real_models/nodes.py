@@ -40,12 +40,10 @@ def write_run(
     text: str,
     model: Path,
     values: Mapping[str, object],
-    *,
-    stages: int = 0,
-    rank: int = 0,
+    **options: Any,
 ) -> Path:
-    """Write what `murmura new` writes, with some values changed."""
-    run = run_file_for(text, name="benchmark", model=str(model), stages=stages, rank=rank)
+    """Write what `murmura new` writes with these options, and change some values."""
+    run = run_file_for(text, name="benchmark", model=str(model), **options)
     for key, value in values.items():
         run, count = re.subn(rf"(?m)^{key} = \S+", f"{key} = {value}", run)
         if not count:
@@ -59,7 +57,7 @@ def train(
     run_file: Path,
     *,
     count: int,
-    step_tokens: int,
+    step_tokens: float,
     tuned: Path,
     merged: bool = False,
 ) -> Trained:
@@ -99,7 +97,7 @@ def train(
                 raise TimeoutError(f"step {step} after {WAIT_S:g} s: {nodes[-1].tail()}")
             time.sleep(_ASK_EVERY_S)
         options = {"merged": True} if merged else {}
-        nodes[-1].ask("export", timeout_s=WAIT_S, path=str(tuned), **options)
+        nodes[-1].ask("export", timeout_s=WAIT_S, path=str(tuned), dtype="float32", **options)
         stop_all(nodes)
     first, last = min(step for step in steps_s if step), max(steps_s)
     return Trained(
@@ -110,7 +108,7 @@ def train(
     )
 
 
-def planned(run_file: Path, nodes: int, sample_tokens: int) -> dict[str, Any]:
+def planned(run_file: Path, nodes: int, sample_tokens: float) -> dict[str, Any]:
     """Return what `murmura plan` says of the run. It is asked as many times at once as there are nodes, which share this machine as well."""
     options = ("--nodes", str(nodes), "--threads", "1", "--upload", _LOOPBACK, "--seconds", "10")
     command = [*MURMURA, "plan", str(run_file), *options, "--json"]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.real_models.__main__ import broken_bounds
+from benchmarks.real_models.__main__ import broken_bounds, mean_length
 from benchmarks.real_models.models import with_layers
 from benchmarks.real_models.nodes import write_run
 from murmura.node.run.file import read_run_file
@@ -34,6 +34,7 @@ def test_the_run_has_the_values_of_the_benchmark(tmp_path: Path) -> None:
     values = {"steps": 7, "context": 16, "peers_to_start": 2}
     run = read_run_file(write_run(tmp_path / "run.toml", str(letters), model, values, rank=4))
     assert (run.training.steps, run.table.peers_to_start) == (7, 2)
+    assert 15 < mean_length(run) < 16
 
 
 @pytest.mark.parametrize(

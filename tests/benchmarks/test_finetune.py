@@ -1,0 +1,93 @@
+"""The fine-tuning benchmark compares equal work, here with a tiny model."""
+
+import json
+import math
+import os
+import subprocess
+import sys
+
+import pytest
+from click.testing import CliRunner
+
+from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, broken_bounds, main
+from benchmarks.finetune.data import copy_rows
+from benchmarks.real_models.nodes import write_run
+from murmura.node.run.file import read_run_file
+from tests.node.processes import REPOSITORY
+from tests.swarm.huggingface.families import write_family
+
+
+@pytest.fixture
+def data(tmp_path):
+    rows = [
+        json.dumps({"question": f"What is {n} + 1?", "answer": f"The answer is {n + 1}."}) + "\n"
+        for n in range(200)
+    ]
+    folder = tmp_path / "sums"
+    folder.mkdir()
+    (folder / "train.jsonl").write_text("".join(rows[:150]))
+    (folder / "test.jsonl").write_text("".join(rows[150:]))
+    return folder
+
+
+@pytest.fixture
+def model(tmp_path):
+    pytest.importorskip("trl", reason="the extra `benchmarks` is not installed")
+    return write_family("smollm2", tmp_path / "model")
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
+def test_both_trainers_learn_and_the_output_is_one_json_object(data, model):
+    command = [sys.executable, "-m", "benchmarks.finetune", "--json"]
+    done = subprocess.run(
+        [*command, "--data", data, "--model", model], cwd=REPOSITORY, stdout=subprocess.PIPE
+    )
+    result = json.loads(done.stdout)
+    assert done.returncode == (0 if result["ok"] else 1)
+    assert (result["train_examples"], result["test_examples"]) == (TRAIN_ROWS, TEST_ROWS)
+    for side in ("murmura", "trl"):
+        assert result[side]["test_loss"] < result["untuned_test_loss"] - 0.1
+        assert result[side]["training_seconds"] > 0
+    speeds = result["trl"]["sweep_examples_per_second"]
+    assert speeds[str(result["trl"]["microbatch"])] == max(speeds.values())
+
+
+@pytest.mark.slow
+def test_trl_follows_the_schedule_and_learns_the_scored_tokens_and_a_newline(data, model, tmp_path):
+    from benchmarks.finetune.scoring import prompt_and_answer
+    from benchmarks.finetune.theirs import build_trainer
+
+    values = {"batch": 2, "steps": 4, "warmup_steps": 2, "lr": 0.4, "lr_min": 0.2}
+    run = read_run_file(write_run(tmp_path / "run.toml", str(data), model, values, rank=4))
+    examples = copy_rows(data / "train.jsonl", tmp_path / "copy", 8)
+    trainer = build_trainer(run, examples, 1, tmp_path / "trl")
+    trainer.train()
+    rates = [entry["learning_rate"] for entry in trainer.state.log_history[:-1]]
+    assert rates == pytest.approx([0.2, 0.4, 0.4, 0.3])
+    assert trainer.state.epoch == 1
+    assert not trainer.args.activation_checkpointing
+    assert trainer.accelerator.mixed_precision == "no"
+
+    tokenizer = trainer.processing_class
+    labels = trainer.data_collator([trainer.train_dataset[0]])["labels"]
+    scored = tokenizer.decode(prompt_and_answer(tokenizer, examples[0])[1])
+    assert scored == "The answer is 1.<|im_end|>"
+    assert tokenizer.decode(labels[labels >= 0]) == scored + "\n"
+
+
+@pytest.mark.parametrize("text", [None, "", "{", '{"text": "a"}'])
+def test_missing_or_unusable_data_is_explained(tmp_path, text):
+    if text is not None:
+        (tmp_path / "train.jsonl").write_text(text)
+    result = CliRunner().invoke(main, ["--data", str(tmp_path)])
+    assert result.exit_code == 2
+    assert "Pass --data DIR" in result.output
+
+
+@pytest.mark.parametrize(
+    ("gain", "speed", "broken"), [(0.97, 1.1, 0), (0.96, 1.3, 1), (math.nan, 1.0, 2)]
+)
+def test_both_bounds_are_checked(gain, speed, broken):
+    assert len(broken_bounds({"gain_ratio_to_trl": gain, "speed_ratio_to_trl": speed})) == broken
