@@ -170,6 +170,11 @@ def data_place(config: NodeConfig) -> str:
 
 def written_pattern(config: NodeConfig) -> str:
     """Return `data.pattern` of this node's own run file, or an empty string."""
+    return written_data_key(config, "pattern")
+
+
+def written_data_key(config: NodeConfig, key: str) -> str:
+    """Return a string from `[data]` in this node's own run file, or an empty string."""
     if not config.run:
         return ""
     path = Path(config.run).expanduser()
@@ -177,8 +182,8 @@ def written_pattern(config: NodeConfig) -> str:
         data = read_toml_file(path, "the run file", bytes_max=FILE_BYTES_MAX).data.get("data")
     except NodeError:  # told where the run is read
         return ""
-    pattern = data.get("pattern") if isinstance(data, dict) else None
-    return pattern if isinstance(pattern, str) else ""
+    value = data.get(key) if isinstance(data, dict) else None
+    return value if isinstance(value, str) else ""
 
 
 def memory_max_bytes(config: NodeConfig) -> int | None:

@@ -46,9 +46,11 @@ def open_text(
             return _open_corpus(run, ByteEncoder(), path, kept_in)
         return read_run_text(data, path=path, memory_max_bytes=memory_max_bytes).data
     from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
+    from murmura.swarm.huggingface.targets import check_targets
 
     if isinstance(data, ExamplesSpec):
         tokenizer = load_tokenizer(check_model(model))
+        check_targets(model)
         return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in)
     return open_tokens(model, data, path=path, kept_in=kept_in)
 

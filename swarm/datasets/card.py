@@ -22,6 +22,10 @@ _PATTERNS_MAX: Final = 10_000
 """YAML aliases let a small card expand to far more."""
 
 
+class SubsetError(DataError):
+    """One of the dataset's subsets must be chosen."""
+
+
 def declared_files(card: Path, names: Sequence[str], subset: str) -> dict[str, str] | None:
     """Map the subset's files to their split's name, or to "" if the card gives none.
 
@@ -37,7 +41,10 @@ def declared_files(card: Path, names: Sequence[str], subset: str) -> dict[str, s
     for split, pattern in patterns:
         matches = [name for name in names if _matches(name, pattern)]
         if not matches:
-            raise DataError(f"{CARD} lists {listed([pattern])}, which matches no supported file")
+            hint = f": download the subset {subset!r}" if subset else ""
+            raise DataError(
+                f"{CARD} lists {listed([pattern])}, which matches no supported file{hint}"
+            )
         for name in matches:
             files.setdefault(name, split)
     return files
@@ -67,7 +74,7 @@ def _chosen(configs: dict[str, dict[str, Any]], subset: str) -> dict[str, Any]:
     name = subset or next(iter(configs) if len(configs) == 1 else marked, "default")
     if name not in configs:
         problem = f"no subset {subset!r}" if subset else "several subsets"
-        raise DataError(
+        raise SubsetError(
             f"the dataset has {problem}: choose one of {listed(list(configs), 60)}"
             " with `murmura new PATH --subset NAME`"
         )

@@ -72,9 +72,14 @@ def _split(line: str, delimiter: str) -> list[str]:
 
 def _find_header(rows: list[list[str]], layouts: Layouts) -> int:
     """Return the first row that has a layout, or else the first that is wider than a title."""
-    known = (i for i, cells in enumerate(rows) if layouts.of_header(_names(cells)))
-    wide = (i for i, cells in enumerate(rows) if sum(map(bool, cells)) > 1)
-    return next(chain(known, wide), 0)
+    widths = [sum(map(bool, cells)) for cells in rows]
+    for index, cells in enumerate(rows):
+        if layout := layouts.of_header(_names(cells)):
+            # Below an equally wide row, a single known word such as `text` is a value.
+            is_widest = max(widths[:index], default=0) < max(widths[index], 2)
+            if is_widest or (layout.prompt and layout.answer) or layouts.named:
+                return index
+    return next((index for index, width in enumerate(widths) if width > 1), 0)
 
 
 def _names(header: list[str]) -> tuple[str, ...]:

@@ -66,7 +66,7 @@ class Layouts:
         self._text = text
         self._columns = columns
         named = (*columns.prompt, columns.answer, columns.system, columns.messages)
-        self._named = [text] if text else [name for name in named if name]
+        self.named = [text] if text else [name for name in named if name]
         self.of_header = functools.lru_cache(maxsize=16)(self._of_header)
 
     def of_row(self, cells: Mapping[str, Any]) -> Layout | None:
@@ -77,7 +77,7 @@ class Layouts:
     def mismatch(self, names: Iterable[str]) -> UnreadableError:
         """Return the error for a table whose columns have no layout."""
         names = [name for name in names if name]
-        missing = [name for name in self._named if not _Header(names).find(key_of(name))]
+        missing = [name for name in self.named if not _Header(names).find(key_of(name))]
         wanted = repr(missing[0]) if missing else "'text', 'messages', or 'question' with 'answer'"
         return UnreadableError(
             f"has no column {wanted}; it has {listed(names) or 'none'}. Select plain text with"
@@ -87,7 +87,7 @@ class Layouts:
 
     def _of_header(self, names: tuple[str, ...]) -> Layout | None:
         header = _Header(names)
-        named = {name: name if name in names else header.find(key_of(name)) for name in self._named}
+        named = {name: name if name in names else header.find(key_of(name)) for name in self.named}
         if not all(named.values()):
             return None
         if self._text:

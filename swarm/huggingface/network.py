@@ -17,6 +17,7 @@ from murmura.swarm.huggingface.causal_lm import (
 )
 from murmura.swarm.huggingface.cutting import build_cut
 from murmura.swarm.huggingface.folder import has_weights
+from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.models.cut import Cut
 
 __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count_parameters"]
@@ -29,8 +30,10 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
         raise DataError(f"{folder} has no weights, and adapters alone make no model")
     if cut.is_first and cut.is_last:
         module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files)
+        if spec.lora is not None:
+            add_adapters(module.network, spec.lora)
     else:
         module = build_cut(folder, cut, seed=seed, files=spec.files)
-    if spec.lora is not None:
-        add_adapters(module.network, spec.lora)
+        if spec.lora is not None:
+            add_stage_adapters(module.network, spec.lora, cut)
     return module

@@ -11,9 +11,10 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
 from murmura.swarm.calls import WireTensor
+from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.shapes import BLOCK, as_sent
 from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
@@ -45,10 +46,27 @@ class Boundary:
         if len(sent) != len(specs):
             raise RemoteProtocolError(f"{what} must come as {len(specs)} tensors")
         if self._codec is None or specs == (wanted,):
-            return tensor_untrusted(sent[0], wanted, what)
+            tensor = tensor_untrusted(sent[0], wanted, what)
+            if tensor.dtype is torch.int32:
+                self._check_tokens_untrusted(tensor, what)
+            return tensor
         if tuple(tensor.spec for tensor in sent) != specs:
             raise RemoteProtocolError(f"{what} must come as {self._codec.name}")
         dtype = getattr(torch, wanted.dtype)
         tensor = self._codec.decode(sent, specs[0].shape[0]).to(dtype).view(wanted.shape)
         check_finite_untrusted(tensor, what)
         return tensor
+
+    def _check_tokens_untrusted(self, tokens: Tensor, what: str) -> None:
+        """Refuse tokens that would index outside the model's matrices. Raises RemoteProtocolError."""
+        model = self._run.model
+        if not isinstance(model, HuggingFaceSpec):
+            return
+        valid = tokens < model.vocabulary
+        if what != "targets":
+            valid &= ~tokens < model.vocabulary
+        elif self._run.has_examples:
+            valid &= (tokens >= 0) | (tokens == IGNORED)
+            valid[:, 0] = tokens[:, 0].view(torch.float32).isfinite()  # the mean number of targets
+        if not valid.all():
+            raise RemoteProtocolError(f"{what} has tokens outside the model's vocabulary")

@@ -52,8 +52,10 @@ def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
     pipeline = pipeline_of(run)
     if isinstance(run.model, HuggingFaceSpec) and run.has_examples:
         from murmura.swarm.huggingface.loss import check_loss_in_pipeline  # loads torch
+        from murmura.swarm.huggingface.targets import check_stage_targets
 
         check_loss_in_pipeline(open_config(Path(run.model.folder).expanduser()))
+        check_stage_targets(run.model, pipeline.stages)
     batching = Batching(
         seed=run.seed,
         context=pipeline.model.context,

@@ -121,6 +121,9 @@ def data(
     """Print the [data] section of a run file for PATTERN: a file, directory or glob.
 
     Comments above the section report what was read, and which files were skipped and why.
+
+    This covers the data kinds "text" and "documents". `murmura new` writes the kind "examples",
+    which has other hashes: check such data with `murmura config check RUN_FILE`.
     """
     from murmura.node.cli.data_section import documents_section, is_plain, text_section
 

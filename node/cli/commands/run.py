@@ -132,9 +132,28 @@ def _default_note(key: str) -> str:
     return f" [default: {'on' if default is True else default}]" if default else ""
 
 
+def _own_copy(config: NodeConfig, text: str) -> str:
+    """Return the location of an existing run's data, downloading a hub dataset. Raises ConfigError."""
+    from murmura.node.errors import ConfigError
+    from murmura.node.run.file import written_data_key
+    from murmura.swarm.data.errors import DataError
+    from murmura.swarm.datasets.card import SubsetError
+    from murmura.swarm.datasets.hub import locate
+
+    try:
+        return locate(text, subset=written_data_key(config, "subset"))
+    except DataError as error:
+        if isinstance(error, SubsetError) and not config.run:
+            raise ConfigError(
+                f"{text} has several subsets, and an invite does not say which one the run uses",
+                "download the dataset and pass its directory, or add the run file with --run FILE",
+            ) from error
+        raise ConfigError(str(error)) from error
+
+
 def _on_text(effective: Effective, text: str) -> Effective:
     """Return the settings of a node that trains on this text. Raises NodeError."""
-    from murmura.node.cli.commands.new import data_on_disk, kept_run_file
+    from murmura.node.cli.commands.new import kept_run_file
 
     config = effective.config
     if config.join or config.run:
@@ -142,7 +161,7 @@ def _on_text(effective: Effective, text: str) -> Effective:
             raise click.UsageError(
                 f"{text} and --data {config.data} conflict; pass only one of them"
             )
-        changed = dataclasses.replace(config, data=data_on_disk(text))
+        changed = dataclasses.replace(config, data=_own_copy(config, text))
     elif Path(text).suffix.lower() == ".toml":
         changed = dataclasses.replace(config, run=text)
     else:

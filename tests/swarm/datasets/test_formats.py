@@ -130,3 +130,11 @@ def test_csv_round_trip(cells, delimiter):
     csv.writer(stream, delimiter=delimiter).writerows([list(QA), *rows])
     stream.seek(0)
     assert [list(row.cells.values()) for row in csv_rows(stream, LAYOUTS)] == rows
+
+
+def test_a_value_that_is_a_known_column_name_is_not_the_header(tmp_path):
+    file = write(tmp_path / "posts.csv", "id,type,body\n1,link,One\n2,text,Two\n3,link,Three\n")
+    with pytest.raises(DataError, match="it has id, type, body"):
+        read(file)
+    assert sketches(file, column="body") == ["One", "Two", "Three"]
+    assert sketches(write(file, "Posts\nid,text\n1,One\n")) == ["One"]

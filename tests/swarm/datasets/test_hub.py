@@ -8,6 +8,9 @@ import pytest
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
+from murmura.node.cli.commands.run import _own_copy
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import NodeConfig
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.datasets.hub import locate
 from tests.swarm.datasets.helpers import CARD, QA, jsonl, read
@@ -83,3 +86,10 @@ def test_local_paths_do_not_reach_the_hub(hub):
         with pytest.raises(DataError, match="check the path"):
             read(place)
     assert not hub.requests
+
+
+def test_a_run_file_gives_the_subset_but_an_invite_does_not(hub):
+    Path("run.toml").write_text('[data]\nsubset = "no"\n')
+    assert Path(_own_copy(NodeConfig(run="run.toml"), "port/ferries"), "no/c.jsonl").exists()
+    with pytest.raises(ConfigError, match="an invite does not say"):
+        _own_copy(NodeConfig(join="invite"), "port/ferries")

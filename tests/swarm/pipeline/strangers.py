@@ -21,6 +21,7 @@ from murmura.protocols.pipeline.messages import Message, encode_message
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import pack_ids
 from murmura.protocols.replies import ErrorCode, Hello
+from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Caller, CallError
 from murmura.swarm.tensors.wire import to_wire
@@ -140,9 +141,9 @@ async def hello_from_stranger(
 
 
 @asynccontextmanager
-async def stranger_at(stage: int) -> AsyncIterator[Stranger]:
+async def stranger_at(stage: int, run: RunSpec | None = None) -> AsyncIterator[Stranger]:
     """Open two stages that nobody trains, and a stranger at one of them."""
-    async with open_swarm(small_run(replicas=1)) as swarm:
+    async with open_swarm(run or small_run(replicas=1)) as swarm:
         for number in (0, 1):
             node = await swarm.node(train=False, stage=number)
             await swarm.until(node.serving.is_set)

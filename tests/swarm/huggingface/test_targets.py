@@ -1,0 +1,31 @@
+"""LoRA targets that were edited in a run file."""
+
+import pytest
+
+from murmura.node.errors import ConfigError
+from murmura.node.run.file import check_data
+from tests.swarm.corpus.runs import faq, new, write_rows
+from tests.swarm.huggingface.families import write_family
+
+
+def check(folder, targets, stages):
+    data, model = write_rows(folder / "faq.jsonl", faq(12)), write_family("smollm2", folder / "m")
+    return check_data(new(data, model, {"targets": targets}, rank=2, stages=stages), "")
+
+
+@pytest.mark.parametrize(
+    ("targets", "stages", "problem"),
+    [
+        (["query"], 0, "'query' matches no layer.*q_proj"),
+        (["q_proj", "vproj"], 0, "'vproj' matches no layer"),
+        (["lm_head"], 2, "layers 0 to .*every stage needs a target"),
+        (["embed_tokens"], 2, "to 2 .*every stage needs a target"),
+    ],
+)
+def test_targets_that_match_nothing_are_refused(tmp_path, targets, stages, problem):
+    with pytest.raises(ConfigError, match=problem):
+        check(tmp_path, targets, stages)
+
+
+def test_stages_may_have_different_targets(tmp_path):
+    assert check(tmp_path, ["embed_tokens", "lm_head"], 2)
