@@ -24,6 +24,20 @@ def write_model(machine):
     return make_folder(machine.home / MODEL, tie_word_embeddings=True)
 
 
+def write_faq(machine):
+    """Write `faq.csv`: 50 usable rows, one without an answer, and a column that is not used."""
+    rows = [f"{n},What is {n} + {n}?,The answer is {2 * n}." for n in range(50)]
+    path = machine.home / "faq.csv"
+    path.write_text("\n".join(["ticket,question,answer", *rows, "50,What is left?,\n"]))
+    return path
+
+
+def write_chat_model(machine):
+    from tests.swarm.huggingface.families import write_family
+
+    return write_family("smollm2", machine.home / f"{MODEL}-Instruct")
+
+
 def edit_run_file(machine, *, steps, peers_to_start=None):
     """Edit `run.toml`: a tiny model would finish the default run before a second node has started."""
     path = machine.home / "run.toml"

@@ -1,40 +1,63 @@
 """The README's fine-tuning section. `transformers` measures the exports."""
 
+import re
+
 import pytest
 
 from tests.journeys.pages import commands
-from tests.journeys.steps import edit_run_file, finish, stop, write_letters, write_model
-from tests.validation import transformers_loss
+from tests.journeys.steps import edit_run_file, finish, stop, write_chat_model, write_faq
+from tests.validation import answer_loss
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]
+
+SECTION = "Fine-tune a Hugging Face model"
 
 
 @pytest.mark.parametrize("split", [False, True], ids=["collective", "pipeline"])
 def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, split):
-    new, start, invite, join, export = commands("README.md", "Fine-tune a Hugging Face model")
+    new, start, invite, join, export, checkpoints, export_best = commands("README.md", SECTION)
     founder, joiner = machines
-    letters, base = write_letters(founder), write_model(founder)
-    founder.run(f"{new} --stages 2" if split else new)
+    faq, base = write_faq(founder), write_chat_model(founder)
+    created = founder.attempt(f"{new} --stages 2" if split else new)
+    assert created.returncode == 0, created.stderr
+    check_report(created.stderr)
     run_file = edit_run_file(founder, steps=35, peers_to_start=2)
 
     first = founder.start(start)
     first.expect("murmura invite")
     second = joiner.start(join, founder.run(invite).strip())
     reported = finish(first, second)
+    status = joiner.training()
     joiner.run(export)
     live = (joiner.home / "tuned").rename(joiner.home / "live")
     stop(first, second)
 
+    also = f" --also {founder.home}/.local/state/murmura" if split else ""
     if split:
         refused = joiner.attempt(export)
         assert refused.returncode == 1
         assert "on other machines: stage/0" in refused.stderr
-        export += f" --also {founder.home}/.local/state/murmura"
-    joiner.run(export)
+    joiner.run(export + also)
     tuned = joiner.home / "tuned"
     assert contents(tuned) == contents(live)
-    assert transformers_loss(tuned, run_file, *letters) == pytest.approx(reported, abs=1e-3)
-    assert reported < transformers_loss(base, run_file, *letters) - 0.05
+    assert answer_loss(tuned, run_file, faq) == pytest.approx(reported, abs=1e-3)
+    untuned = answer_loss(base, run_file, faq)
+    assert status["initial_held_out_loss"] == pytest.approx(untuned, abs=1e-3)
+    assert reported < untuned - 0.05
+
+    joiner.run(export_best + also)
+    best = answer_loss(joiner.home / "best", run_file, faq)
+    listed = re.search(r"validation loss (\S+)  best", joiner.run(checkpoints))
+    assert float(listed[1]) == pytest.approx(best, abs=1e-3)
+    assert status["best_held_out_loss"] == pytest.approx(best, abs=1e-3)
+    assert best <= reported + 1e-3
+
+
+def check_report(report):
+    assert "50 of 51 rows used" in report
+    assert re.search(r"1 of 51 rows left out: .*answer.*faq.csv, line 52", report)
+    assert "Unused columns: ticket" in report
+    assert re.search(r"\| \[\[The answer is \d+\.<\|im_end\|>\]\]", report)
 
 
 def contents(folder):
