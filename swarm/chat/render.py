@@ -11,10 +11,10 @@ from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.chat.adapt import adapt, merges_system, needs_new_ids
 from murmura.swarm.chat.errors import UnsupportedError as UnsupportedError
 from murmura.swarm.chat.slots import Slot, lay_out, separator_key, split_reasoning
-from murmura.swarm.datasets.example import TEXT_MAX, Conversation, Message
+from murmura.swarm.datasets.example import Conversation, Message
 
-CHARACTERS_MAX: Final = 2 * TEXT_MAX
-"""In all sequences of one conversation."""
+CHARACTERS_MAX: Final = 1 << 22
+"""In all sequences of one conversation. A tokenizer needs about 100 bytes for each."""
 SEQUENCES_MAX: Final = 256
 _TOO_LONG: Final = "the conversation is too long for the chat template"
 

@@ -61,9 +61,12 @@ def split_store(
     validation = validation[~np.isin(validation["key"], training["key"])]
     given = bool(len(validation))
     if not given:
-        keys, first = np.unique(training["key"], return_index=True)
+        keys, first, copies = np.unique(training["key"], return_index=True, return_counts=True)
         count = min(len(keys) - 1, max(1, round(held_out * len(keys)))) if held_out else 0
-        validation = training[first[permutation(len(keys), f"{seed}:split")[:count]]]
+        order = permutation(len(keys), f"{seed}:split")
+        # The rarest come first, because all copies of a validation sequence are lost to training.
+        order = order[np.argsort(copies[order], kind="stable")]
+        validation = training[first[order[:count]]]
         training = training[~np.isin(training["key"], validation["key"])]
     validation = validation[permutation(len(validation), f"{seed}:validation")]
     duplicates = len(sequences) - len(training) - len(validation)

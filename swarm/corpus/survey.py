@@ -32,7 +32,9 @@ from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_f
 _CONTEXT_MIN: Final = 8
 _VALIDATED_FROM: Final = 10
 """With fewer sequences, none can be spared for validation."""
+_VALIDATION_MIN: Final = 8
 _VALIDATION_MAX: Final = 1000
+"""Sequences to aim for, within a tenth of the data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +97,7 @@ def survey(
     if held_out is None:
         count = len(split(0.0).training)
         share = min(data.held_out, float(f"{_VALIDATION_MAX / count:.1g}"))
+        share = max(share, min(0.1, round(_VALIDATION_MIN / count, 2)))
         held_out = share if count >= _VALIDATED_FROM else 0.0
     data = replace(
         data, held_out=held_out, skip=tuple(checker.skip), tokens_sha256=digest if model else ""

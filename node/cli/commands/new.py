@@ -39,7 +39,7 @@ from murmura.node.cli.options import FiniteRange, text_options
     "--validation",
     type=FiniteRange(0.0, 0.5),
     metavar="SHARE",
-    help="Share of the data for validation, unless it has such a split. [default: up to 0.05]",
+    help="Share of the data for validation, unless it has such a split. [default: 0.05; up to 0.1 for small datasets]",
 )
 @click.option(
     "--context",

@@ -43,9 +43,9 @@ def test_each_pass_has_every_training_example_once_in_a_new_order(tmp_path, base
     corpus, batches = open_text(run), open_task(run).batches(0, salt=b"peer")
     training, validation = rows_of(corpus, corpus.training), rows_of(corpus, corpus.validation)
     seen = [tuple(row[row >= 0].tolist()) for step in range(12) for row in batches(step).x]
-    assert (len(training), len({*training, *validation})) == (48, 50)
-    assert sorted(seen[:48]) == sorted(seen[48:]) == sorted(training)
-    assert seen[:48] != seen[48:]
+    assert (len(training), len({*training, *validation})) == (45, 50)
+    assert sorted(seen[:45]) == sorted(seen[45:90]) == sorted(training)
+    assert seen[:45] != seen[45:90]
     assert run.model.context == max(map(len, training + validation))
 
 
@@ -64,8 +64,13 @@ def test_windows_of_bytes_do_not_overlap_within_a_pass_or_touch_validation_text(
 def test_copies_of_validation_examples_are_not_trained_on(tmp_path, base, capsys):
     shouted = [{key: text.upper() for key, text in row.items()} for row in faq(20)]
     corpus = open_text(new(write_rows(tmp_path / "a.jsonl", faq(20) + shouted), base))
-    assert (len(corpus.training), len(corpus.validation)) == (38, 1)
-    assert "1 sequence left out" in capsys.readouterr().err
+    assert (len(corpus.training), len(corpus.validation)) == (36, 2)
+    assert "2 sequences left out" in capsys.readouterr().err
+
+
+def test_an_example_that_is_repeated_on_purpose_stays_in_training(tmp_path, base):
+    corpus = open_text(new(write_rows(tmp_path / "a.jsonl", faq(9) * 3 + faq(10)), base))
+    assert (len(corpus.training), len(corpus.validation)) == (36, 1)
 
 
 def test_the_validation_loss_is_the_librarys_on_the_given_split(tmp_path, base):
