@@ -120,21 +120,28 @@ class Population:
             self.outer.mix_into(replica.learner.flat, fragment, kept=kept)
 
     def _mean(self, vectors: Sequence[Tensor]) -> Tensor:
-        """Average as a butterfly does: each member adds up one part, float32, and gives its mean to the others."""
-        elements, members = vectors[0].numel(), len(vectors)
-        mean, sent = torch.empty(elements), 0
-        for owner, part in enumerate(part_slices(elements, members)):
-            total = vectors[owner][part].clone()
-            for member, vector in enumerate(vectors):
-                if member != owner:
-                    arrived, size = _through_the_wire(self._codec, vector[part])
-                    total += arrived
-                    sent += size
-            mean[part], size = _through_the_wire(codec_of_means(self._codec), total / members)
-            sent += size * (members - 1)
-        self.traffic.total += sent // members
-        self.traffic.peak = max(self.traffic.peak, sent // members)
+        mean, sent = butterfly_mean(self._codec, vectors, [1.0] * len(vectors))
+        self.traffic.total += sent
+        self.traffic.peak = max(self.traffic.peak, sent)
         return mean
+
+
+def butterfly_mean(
+    codec: Codec, vectors: Sequence[Tensor], weights: Sequence[float]
+) -> tuple[Tensor, int]:
+    """Each member sums one part in float32 and sends its mean. Also returns the bytes that each sends."""
+    elements, members = vectors[0].numel(), len(vectors)
+    mean, sent = torch.empty(elements), 0
+    for owner, part in enumerate(part_slices(elements, members)):
+        total = weights[owner] * vectors[owner][part]
+        for member, vector in enumerate(vectors):
+            if member != owner:
+                arrived, size = _through_the_wire(codec, vector[part])
+                total += weights[member] * arrived
+                sent += size
+        mean[part], size = _through_the_wire(codec_of_means(codec), total / sum(weights))
+        sent += size * (members - 1)
+    return mean, sent // members
 
 
 def _through_the_wire(codec: Codec, part: Tensor) -> tuple[Tensor, int]:

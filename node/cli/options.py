@@ -52,6 +52,23 @@ class FiniteRange(click.FloatRange):
         return self.fail("must be a number", param, ctx) if math.isnan(number) else number
 
 
+class LargeCount(click.ParamType[int]):
+    """`2500000`, `2_500_000`, `2.5e6` or `2.5M`."""
+
+    name = "count"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        text = str(value).strip().lower()
+        exponent = {"k": "e3", "m": "e6", "b": "e9", "g": "e9", "t": "e12"}.get(text[-1:])
+        try:
+            number = float(text[:-1].rstrip() + exponent if exponent else text)
+        except ValueError:
+            number = 0.0
+        if not 1 <= number <= 1e15:
+            self.fail(f"{value!r} is not a count such as 2500000 or 2.5M", param, ctx)
+        return round(number)
+
+
 def text_options(function: F) -> F:
     """Add --encoding and --column, which control how text files are read."""
     encoding = click.option(

@@ -13,6 +13,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.host.container import cores_available
 from murmura.node.run.data_summary import summary_of
 from murmura.node.run.file import run_from_plain
+from murmura.node.run.length import Length
 from murmura.node.run.new import CONTEXT, new_run
 from murmura.node.run.new_tuned import new_tuned_run
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
@@ -39,7 +40,9 @@ class Choices:
     stages: int = 0
     rank: int = 0
     context: int = 0
+    tokens: int = 0
     passes: float = 0.0
+    hours: float = 0.0
     validation: float | None = None
     chat_template: bool = True
     encoding: str = ""
@@ -70,11 +73,11 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
-    text, per_pass = _write(found, model, has_weights, choices)
+    text = _write(found, model, has_weights, choices)
     run = run_from_plain(tomllib.loads(text), source="the new run")
     if len(run.canonical_bytes()) > RUN_BYTES_MAX:
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
-    passes = run.training.steps * run.training.batch / per_pass
+    passes = run.training.steps * run.training.batch / found.data.training_sequences
     say(f"Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
     if model is not None and (warning := _warning(found, model, has_weights)):
         say(f"Warning: {warning}")
@@ -147,12 +150,12 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
 
 def _write(
     found: Survey, model: HuggingFaceSpec | None, has_weights: bool, choices: Choices
-) -> tuple[str, int]:
-    """Return the run file, and the number of sequences in a pass."""
-    corpus, table = found.corpus, _without_defaults(found.data)
-    tokens = int(corpus.training["length"].sum())
+) -> str:
+    corpus, data = found.corpus, found.data
+    table, tokens = _without_defaults(data), data.training_tokens
+    length = Length(tokens=choices.tokens, passes=choices.passes, hours=choices.hours)
     if model is not None:
-        text = new_tuned_run(
+        return new_tuned_run(
             *(choices.name, table, (), dataclasses.replace(model, context=found.context)),
             has_weights=has_weights,
             cores=cores_available(),
@@ -160,22 +163,20 @@ def _write(
             sequences=len(corpus.training),
             tokens=tokens,
             validation_sequences=len(corpus.validation),
-            passes=choices.passes,
+            length=length,
         )
-        return text, len(corpus.training)
     if tokens <= found.context:
         raise ConfigError(
             f"{tokens} bytes of text are too few: a model needs more than {found.context}"
         )
-    text = new_run(
+    return new_run(
         *(choices.name, table, ()),
         text_bytes=tokens,
         cores=cores_available(),
         context=found.context,
         validation_sequences=-(-int(corpus.validation["length"].sum()) // found.context),
-        passes=choices.passes,
+        length=length,
     )
-    return text, tokens // found.context
 
 
 def _without_defaults(table: Any) -> Any:

@@ -1,6 +1,6 @@
 """A run file for somebody's own text: complete, with comments, and of a size that one machine gets somewhere with.
 
-It trains in mode `collective`: one machine alone goes on, and each further one adds what it learns. The numbers follow from
+It trains in mode `collective`: one machine alone goes on, and each further one takes a share of the work. The numbers follow from
 the length of the text and the cores alone, so that the same command gives the same run.
 """
 
@@ -12,12 +12,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from murmura.protocols.shown import shown
+from murmura.node.run.length import AUTOMATIC, Length
+from murmura.node.run.length import FLOPS_PER_CORE as FLOPS_PER_CORE
+from murmura.node.run.length import HOURS as HOURS
+from murmura.protocols.shown import duration, shown
 
-FLOPS_PER_CORE: Final = 2e10
-"""What training gets out of a core of a usual machine, in float32; measured from 1.2e10 to 6e10."""
-HOURS: Final = 2.0
-"""In which one such machine trains the run alone."""
 PASSES: Final = 20
 """Over the text: after that a small model only learns it by heart."""
 READ_PER_NUMBER: Final = 10
@@ -25,6 +24,8 @@ READ_PER_NUMBER: Final = 10
 large models are given (arXiv:2203.15556)."""
 STEPS_MIN: Final = 300
 BATCH: Final = 16
+_SHORT_RUN_TOKENS: Final = 8_000_000
+"""Shorter runs learn more with half the batch size."""
 CONTEXT: Final = 128
 _EVALUATED_MIN: Final = 16
 _ESCAPES: Final = {"\n": "\\n", '"': '\\"', "\\": "\\\\"}
@@ -54,19 +55,29 @@ SIZES: Final = (
 
 def steps_for(size: Size, text_bytes: int, cores: int) -> int:
     """Return how many steps the text and the time are good for."""
-    tokens = BATCH * CONTEXT
-    in_time = HOURS * 3600 * cores * FLOPS_PER_CORE / (6 * size.parameters * tokens)
-    return int(min(PASSES * text_bytes / tokens, in_time))
+    return _tokens_for(size, text_bytes, cores, AUTOMATIC) // (BATCH * CONTEXT)
 
 
-def size_for(text_bytes: int, cores: int) -> Size:
+def _tokens_per_second(size: Size, cores: int) -> float:
+    return cores * FLOPS_PER_CORE / (6 * size.parameters)
+
+
+def _tokens_for(size: Size, text_bytes: int, cores: int, length: Length) -> int:
+    return length.in_tokens(
+        per_pass=text_bytes,
+        per_second=_tokens_per_second(size, cores),
+        usual_passes=PASSES,
+        least=STEPS_MIN * BATCH // 2 * CONTEXT,
+    )
+
+
+def size_for(text_bytes: int, cores: int, length: Length = AUTOMATIC) -> Size:
     """Return the largest model that has no more numbers than the text has letters, and reads enough of it in the time."""
     fitting = [
         size
         for size in SIZES
         if size.parameters <= text_bytes
-        and steps_for(size, text_bytes, cores) * BATCH * CONTEXT
-        >= READ_PER_NUMBER * size.parameters
+        and _tokens_for(size, text_bytes, cores, length) >= READ_PER_NUMBER * size.parameters
     ]
     return fitting[-1] if fitting else SIZES[0]
 
@@ -80,7 +91,7 @@ def new_run(
     cores: int,
     context: int = CONTEXT,
     validation_sequences: int = BATCH,
-    passes: float = 0.0,
+    length: Length = AUTOMATIC,
 ) -> str:
     """Return the text of a run file.
 
@@ -89,10 +100,13 @@ def new_run(
       comments: what was read, and what was not.
       text_bytes: how much of it there is.
     """
-    size = size_for(text_bytes, cores)
-    steps = max(STEPS_MIN, round(steps_for(size, text_bytes, cores) * CONTEXT // context, -2))
-    if passes:
-        steps = math.ceil(passes * (text_bytes // context) / BATCH)
+    size = size_for(text_bytes, cores, length)
+    tokens = _tokens_for(size, text_bytes, cores, length)
+    batch = BATCH if tokens > _SHORT_RUN_TOKENS else BATCH // 2
+    steps = math.ceil(tokens / (batch * context))
+    work = work_keys(
+        data, batch, length.key(tokens, text_bytes), steps, tokens / _tokens_per_second(size, cores)
+    )
     return f"""\
 {head_of(name, data, comments)}
 [model]               # {size.parameters / 1e6:.1f} million parameters
@@ -102,18 +116,38 @@ heads = {size.heads}
 context = {context}         # sequence length in bytes
 
 [training]
-batch = {BATCH}            # sequences per step on each node
-steps = {steps}          # more nodes train on more data in the same number of steps
-{evaluation_keys(max(10, steps // 40), BATCH, validation_sequences)}
+{work}
+{evaluation_keys(max(10, steps // 40), batch, validation_sequences)}
 
 [optimizer]
-lr = {0.003 if size.width <= 128 else 0.001}
-warmup_steps = {min(100, steps // 10)}
+kind = "muon"
+lr = {0.015 if size.width <= 128 else 0.01}            # of the hidden matrices; the other rates are multiples of it
+{schedule_keys(min(100, steps // 30))}
 
 [collective]
-local_steps = 30      # steps between averaging rounds
+{recipe_key(data, "pretraining")}
 codec = "e3m0"        # 4-bit quantization: {size.parameters / 2e6:.1f} MB per averaging round
 """
+
+
+def work_keys(data: Mapping[str, Any], batch: int, length: str, steps: int, takes_s: float) -> str:
+    """Return the batch size and length. The earlier data kinds count steps, on each node."""
+    if data.get("kind") != "examples":
+        return f"batch = {batch}\nsteps = {steps}"
+    return (
+        f"batch = {batch:<13} # sequences per step, shared by all nodes\n"
+        f"{length:<21} # about {duration(takes_s)} on this machine; more nodes finish sooner"
+    )
+
+
+def recipe_key(data: Mapping[str, Any], recipe: str) -> str:
+    if data.get("kind") != "examples":
+        return "local_steps = 30      # steps between averaging rounds"
+    return f'recipe = "{recipe}"   # local batches, round length and outer rates adapt to the nodes'
+
+
+def schedule_keys(warmup_steps: int) -> str:
+    return f'lr_min = 0.0\nschedule = "wsd"      # warmup, a constant rate, then linear decay\nwarmup_steps = {warmup_steps}'
 
 
 def evaluation_keys(every: int, batch: int, available: int) -> str:

@@ -6,9 +6,17 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from murmura.node.run.new import FLOPS_PER_CORE, HOURS, PASSES, evaluation_keys, head_of, toml
+from murmura.node.run.length import AUTOMATIC, FLOPS_PER_CORE, Length
+from murmura.node.run.new import (
+    PASSES,
+    evaluation_keys,
+    head_of,
+    recipe_key,
+    schedule_keys,
+    toml,
+    work_keys,
+)
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.protocols.shown import duration
 
 TUNING_PASSES: Final = 3
 """Over the text, for a model that can write already: after that it learns the text by heart."""
@@ -30,7 +38,7 @@ def new_tuned_run(
     sequences: int = 0,
     tokens: int = 0,
     validation_sequences: int = 2 * BATCH,
-    passes: float = 0.0,
+    length: Length = AUTOMATIC,
 ) -> str:
     """Return the text of a run file.
 
@@ -39,19 +47,19 @@ def new_tuned_run(
       has_weights: the model goes on learning; else it begins anew.
       stages: of a pipeline; 0: each machine has the whole model.
       sequences, tokens: of the training data; 0 estimates them from `text_bytes`.
-      passes: over the training data; 0 chooses the length.
     """
     tokens = tokens or max(1, text_bytes // _BYTES_PER_TOKEN)
     sequences = sequences or max(BATCH, tokens // model.context)
     batch = min(BATCH, sequences)
     per_step = batch * tokens / sequences
     # Frozen weights have no gradient, which saves a third of the work.
-    work = (4 + 2 * model.trained_share) * model.parameters
-    in_time = HOURS * 3600 * cores * FLOPS_PER_CORE / work
-    steps = math.ceil((passes or (TUNING_PASSES if has_weights else PASSES)) * sequences / batch)
-    if not passes:
-        steps = max(STEPS_MIN, min(steps, int(in_time / per_step)))
-    takes_s = steps * per_step / in_time * HOURS * 3600
+    per_second = cores * FLOPS_PER_CORE / ((4 + 2 * model.trained_share) * model.parameters)
+    passes = TUNING_PASSES if has_weights else PASSES
+    total = length.in_tokens(
+        per_pass=tokens, per_second=per_second, usual_passes=passes, least=int(STEPS_MIN * per_step)
+    )
+    steps = math.ceil(total / per_step)
+    recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     mode = "pipeline" if stages else "collective"
     return f"""\
@@ -69,17 +77,15 @@ tied = {toml(model.tied)}          # {"input and output embeddings share weights
 context = {model.context}         # longest sequence in tokens
 {_adapters(model)}
 [training]
-batch = {batch}             # sequences per step{"" if stages else " on each node"}
-steps = {steps}           # about {duration(takes_s)} on this machine; more nodes {"finish sooner" if stages else "train on more data in the same number of steps"}
+{work_keys(data, batch, length.key(total, tokens), steps, total / per_second)}
 {evaluation_keys(max(5, steps // 20), batch, validation_sequences)}
 
 [optimizer]
 lr = {1e-3 if model.lora or not has_weights else 1e-4}
-lr_min = 0.0
 weight_decay = {0.01 if has_weights else 0.1}
-warmup_steps = {min(100, steps // 10)}
+{schedule_keys(min(100, steps // 10))}
 
-{_pipeline(stages, batch) if stages else _collective(model)}"""
+{_pipeline(stages, batch) if stages else _collective(model, recipe)}"""
 
 
 def _adapters(model: HuggingFaceSpec) -> str:
@@ -93,12 +99,10 @@ targets = {toml(model.lora.targets)}
 """
 
 
-def _collective(model: HuggingFaceSpec) -> str:
+def _collective(model: HuggingFaceSpec, recipe: str) -> str:
     return f"""\
 [collective]
-local_steps = 10      # steps between averaging rounds
-outer_rate = 1.0      # plain averaging, so that one node alone trains as AdamW does
-outer_momentum = 0.0
+{recipe}
 codec = "e3m0"        # 4-bit quantization: {model.parameters * model.trained_share / 2e6:,.1f} MB per averaging round
 """
 

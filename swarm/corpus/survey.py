@@ -99,10 +99,17 @@ def survey(
         share = min(data.held_out, float(f"{_VALIDATION_MAX / count:.1g}"))
         share = max(share, min(0.1, round(_VALIDATION_MIN / count, 2)))
         held_out = share if count >= _VALIDATED_FROM else 0.0
+    corpus = split(held_out)
+    size = int(corpus.training["length"].sum())
     data = replace(
-        data, held_out=held_out, skip=tuple(checker.skip), tokens_sha256=digest if model else ""
+        data,
+        training_tokens=size,
+        training_sequences=size // context if corpus.is_bytes else len(corpus.training),
+        held_out=held_out,
+        skip=tuple(checker.skip),
+        tokens_sha256=digest if model else "",
     )
-    return Survey(data, context, split(held_out), tokenizer)
+    return Survey(data, context, corpus, tokenizer)
 
 
 class _Spool:

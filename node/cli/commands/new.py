@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import FiniteRange, text_options
+from murmura.node.cli.options import FiniteRange, LargeCount, text_options
 
 
 @click.command()
@@ -46,6 +46,15 @@ from murmura.node.cli.options import FiniteRange, text_options
     type=click.IntRange(8, 1 << 20),
     metavar="N",
     help="Maximum sequence length. [default: 4096 tokens for conversations, 512 for text; 128 bytes without --model]",
+)
+@click.option(
+    "--tokens", type=LargeCount(), metavar="N", help="Length of the run in tokens, e.g. 50M."
+)
+@click.option(
+    "--hours",
+    type=FiniteRange(0.0, 1e5, min_open=True),
+    metavar="N",
+    help="Length of the run as the estimated time on this machine's CPU. More nodes finish sooner.",
 )
 @click.option(
     "--passes",
@@ -96,6 +105,8 @@ def command(*, text: str, lora: int | None, guests: bool, **options: Any) -> Non
     if (options["stages"] or lora) and not options["model"]:
         raise click.UsageError("--stages and --lora require --model")
     given = {key: value for key, value in options.items() if value is not None}
+    if len(given.keys() & {"tokens", "passes", "hours"}) > 1:
+        raise click.UsageError("pass only one of --tokens, --passes and --hours")
     file = run_file_for(text, rank=lora or 0, **given)
     click.echo(file + (_guest_list() if guests else ""), nl=False)
 

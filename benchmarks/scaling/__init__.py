@@ -1,0 +1,1 @@
+"""How much sooner several machines reach a validation loss than one."""

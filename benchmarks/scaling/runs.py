@@ -1,0 +1,53 @@
+"""The run files that are compared. All derive from the one that `murmura new` writes."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.run.creating import Choices, create_run_file
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
+
+SMALL: Final = {"layers": 2, "width": 64, "heads": 2, "evaluation_samples": 416}
+LARGER: Final = {"layers": 3, "width": 128, "heads": 4, "evaluation_samples": 416}
+LORA: Final = {"evaluation_samples": 64}
+
+
+def new_file(data: Path, keys: dict[str, int], **choices: Any) -> str:
+    """Return what `murmura new` writes, with a fixed model size and a larger evaluation."""
+    text = create_run_file(str(data.absolute()), Choices(name="scaling", **choices), lambda _: None)
+    return edited(text, **keys)
+
+
+def edited(text: str, **keys: float) -> str:
+    for key, value in keys.items():
+        text, found = re.subn(rf"(?m)^{key} = .*$", f"{key} = {value}", text)
+        if found != 1:
+            raise ValueError(f"the run file has no key {key}: is the text too short?")
+    return text
+
+
+def parsed(text: str) -> RunSpec:
+    return run_from_plain(tomllib.loads(text))
+
+
+def single(run: RunSpec, *, batch: int, lr: float, length: float) -> RunSpec:
+    """Return the run with another batch size and rate, and `length` times its samples."""
+    steps = max(1, round(length * run.training.steps * run.training.batch / batch))
+    warmup = round(run.optimizer.warmup_steps * steps / run.training.steps)
+    return replace(
+        run,
+        training=replace(run.training, batch=batch, steps=steps, tokens=0, evaluate_every=1),
+        optimizer=replace(run.optimizer, lr=lr, warmup_steps=warmup),
+    )
+
+
+def earlier_defaults(run: RunSpec) -> RunSpec:
+    """Return the same work with the settings that `murmura new` wrote at commit bafd2b1."""
+    run = single(run, batch=16, lr=3e-3, length=1.0)
+    optimizer = AdamWSpec(lr=3e-3, warmup_steps=min(100, run.training.steps // 10))
+    return replace(run, optimizer=optimizer, table=CollectiveSpec(local_steps=30))

@@ -1,0 +1,40 @@
+"""How long a new run is."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final
+
+FLOPS_PER_CORE: Final = 2e10
+"""What training gets out of a core of a usual machine, in float32; measured from 1.2e10 to 6e10."""
+HOURS: Final = 2.0
+"""The default limit on the time that one such machine needs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Length:
+    """What the user asked for: at most one of these."""
+
+    tokens: int = 0
+    passes: float = 0.0
+    hours: float = 0.0
+    """On this machine alone."""
+
+    def in_tokens(
+        self, *, per_pass: int, per_second: float, usual_passes: int, least: float = 1
+    ) -> int:
+        """Without a request, take `usual_passes` within `HOURS`, but `least` tokens in any case."""
+        asked = self.tokens or self.passes * per_pass or self.hours * 3600 * per_second
+        return math.ceil(
+            asked or max(least, min(usual_passes * per_pass, HOURS * 3600 * per_second))
+        )
+
+    def key(self, tokens: int, per_pass: int) -> str:
+        """Return the line of the run file for a run of so many tokens."""
+        if self.passes or not (self.tokens or tokens % per_pass):
+            return f"passes = {self.passes or tokens // per_pass}"
+        return f"tokens = {tokens}"
+
+
+AUTOMATIC: Final = Length()
