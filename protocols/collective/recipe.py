@@ -45,10 +45,10 @@ class Recipe:
 
 RECIPES: Final = {
     "pretraining": Recipe(
-        steps_needed=250, rounds_needed=20, peer_cost=0.04, local_steps_min=8, momentum_share=1.0
+        steps_needed=250, rounds_needed=20, peer_cost=0.06, local_steps_min=8, momentum_share=1.0
     ),
     "fine-tuning": Recipe(
-        steps_needed=40, rounds_needed=4, peer_cost=0.04, local_steps_min=1, momentum_share=0.0
+        steps_needed=40, rounds_needed=4, peer_cost=0.06, local_steps_min=1, momentum_share=0.0
     ),
 }
 

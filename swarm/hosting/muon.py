@@ -13,8 +13,13 @@ from torch import Tensor, nn
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.hosting.flat import FlatLayout, Piece
 
-_POLYNOMIAL: Final = (3.4445, -4.775, 2.0315)
-_ITERATIONS: Final = 5
+_POLYNOMIALS: Final = (
+    (8.0172, -22.941, 16.6113),
+    (3.6119, -2.6521, 0.5123),
+    (2.661, -1.9451, 0.4357),
+)
+"""Each is the minimax odd quintic for the range that the previous one leaves (the method of
+arXiv:2505.16932). Together they map [0.01, 1] to [0.72, 1.28] in three iterations instead of five."""
 _STACK_ELEMENTS: Final = 1 << 20
 """Small matrices of one shape are processed together, up to this size."""
 _HEADS: Final = ("head.weight", "embed_out.weight")
@@ -25,10 +30,12 @@ def orthogonalize(matrices: Tensor) -> Tensor:
 
     This is the Newton-Schulz iteration in the input's precision; most CPUs only emulate bfloat16.
     """
-    a, b, c = _POLYNOMIAL
     x: Tensor = matrices / torch.linalg.matrix_norm(matrices, keepdim=True).clamp(min=1e-12)
-    for _ in range(_ITERATIONS):
+    for index, (a, b, c) in enumerate(_POLYNOMIALS):
         gram = torch.bmm(x, x.mT)
+        if index == 0:  # its norm is a tighter bound on the largest singular value
+            bound = torch.linalg.matrix_norm(gram, keepdim=True).clamp(min=1e-12)
+            x, gram = x.div_(bound.sqrt()), gram.div_(bound)
         x = torch.baddbmm(x, torch.baddbmm(gram, gram, gram, beta=b, alpha=c), x, beta=a)
     return x
 
