@@ -23,6 +23,7 @@ parser.add_argument("text", metavar="TEXT", type=Path, help="plain text file (ne
 parser.add_argument("--join", metavar="INVITE")
 parser.add_argument("--output", default="adapter", help="output directory for the adapter")
 parser.add_argument("--steps", type=int, default=300, help="number of steps in a new run")
+parser.add_argument("--shared", action="store_true", help="divide --steps among all peers")
 parser.add_argument("--batch", type=int, default=4)
 parser.add_argument("--context", type=int, default=256, help="sequence length in tokens")
 parser.add_argument("--friends", type=int, default=0, help="wait for this many other peers")
@@ -39,11 +40,18 @@ whole = AutoModelForCausalLM.from_pretrained(options.model)
 model = get_peft_model(whole, LoraConfig(task_type="CAUSAL_LM", target_modules="all-linear"))
 
 strategy = None
-if options.friends:
+if options.friends and options.shared:
+    strategy = murmura.DiLoCo(peers_to_start=1 + options.friends)
+elif options.friends:
     strategy = murmura.DiLoCo(
         local_steps=10, outer_rate=1.0, outer_momentum=0.0, peers_to_start=1 + options.friends
     )
-together = murmura.TrainerCallback(options.join, strategy=strategy, listen=(options.listen,))
+together = murmura.TrainerCallback(
+    options.join,
+    strategy=strategy,
+    total_steps="auto" if options.shared else None,
+    listen=(options.listen,),
+)
 arguments = TrainingArguments(
     output_dir=options.output,
     max_steps=options.steps,

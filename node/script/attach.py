@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -28,13 +28,24 @@ import trio
 
 from murmura.node.errors import ConfigError, NodeError, UnavailableError
 from murmura.node.script.attachable import innermost, trained_by
+from murmura.node.script.data_order import reseed
 from murmura.node.script.join import Swarm, join
-from murmura.node.script.optimizer import MODES, ScriptMode, Strategy, attached_run
+from murmura.node.script.optimizer import (
+    MODES,
+    ScriptMode,
+    Strategy,
+    attached_run,
+    check_strategy,
+    with_shared_budget,
+)
 from murmura.node.script.progress import ProgressLine
+from murmura.node.script.schedule import SeekableSchedule, is_step_based
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, ScriptModelSpec
 from murmura.swarm.learner.attached import AttachedLearner
-from murmura.swarm.learner.script import NetworkEndedError, ScriptThread
+from murmura.swarm.learner.consistency import ConsistencyMonitor
+from murmura.swarm.learner.script import WITHOUT_END, NetworkEndedError, ScriptThread
+from murmura.swarm.learner.unshared import UnsharedState
 from murmura.swarm.mode import Mode, RunContext
 
 log = logging.getLogger(__name__)
@@ -56,6 +67,7 @@ def attach(
     model: torch.nn.Module,
     strategy: Strategy | None = None,
     steps: int | None = None,
+    total_steps: int | None = None,
     steps_done: int = 0,
     average_statistics: bool = False,
     name: str = "attached",
@@ -69,6 +81,9 @@ def attach(
     or a peer's if the run is in progress. Repeating the call, for example by rerunning a notebook
     cell, returns the existing attachment.
 
+    Frozen weights, buffers and module settings are not averaged. A warning names any that differ
+    from another peer's or change during training.
+
     Args:
       optimizer: Any `torch.optim` optimizer except LBFGS, or a wrapper such as Accelerate's.
       swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and
@@ -78,6 +93,8 @@ def attach(
       strategy: The averaging strategy. Defaults to the run's strategy, or DiLoCo for a new run.
       steps: Length of a new run, or `None` for no limit. After the last step, all peers have the
         same model, `finished` is true, and further steps are local.
+      total_steps: Length of a new run as a budget shared by all peers, instead of `steps`. Every
+        peer's steps count toward it, so more peers finish sooner.
       steps_done: Steps already completed, when resuming from a checkpoint. If the run has other
         peers, their step count takes precedence.
       average_statistics: Whether to also average the `running_mean` and `running_var` buffers of
@@ -93,6 +110,11 @@ def attach(
       NodeError: If the run cannot be joined or uses a different model. The message describes the
         mismatch.
     """
+    new_strategy = strategy
+    if total_steps is not None:
+        if steps is not None:
+            raise ConfigError("steps and total_steps are mutually exclusive")
+        new_strategy, steps = with_shared_budget(strategy, total_steps), total_steps
     optimizer = innermost(optimizer)
     before = _of_optimizer.get(optimizer)
     if before is not None and before.is_here:
@@ -104,21 +126,18 @@ def attach(
         swarm = swarm_or_invite.open()
     else:
         swarm = _opened(
-            trained.spec, swarm_or_invite or "", strategy, steps, name, listen, state_dir
+            trained.spec, swarm_or_invite or "", new_strategy, steps, name, listen, state_dir
         )
     try:
         learner = trained.learner_in(_run_of(swarm))
         learner.trained = steps_done
-        if strategy is not None and strategy != swarm.run.table:
-            raise ConfigError(
-                "this strategy is not the run's",
-                "leave `strategy` away: the run says how peers average",
-            )
+        check_strategy(strategy, swarm.run)
+        monitor = ConsistencyMonitor(UnsharedState(model, optimizer, learner.named_parameters()))
         _leave_former(swarm)
         if not swarm_or_invite:  # before anything waits for friends
             sys.stdout.write(f"friends take part with the invite {swarm.invite}\n")
             sys.stdout.flush()
-        attached = Attachment(swarm, optimizer, learner, asked=swarm_or_invite)
+        attached = Attachment(swarm, optimizer, learner, monitor, asked=swarm_or_invite)
     except BaseException:
         if not isinstance(swarm_or_invite, Swarm):
             swarm.leave()
@@ -140,13 +159,19 @@ class Attachment:
         swarm: Swarm,
         optimizer: torch.optim.Optimizer,
         learner: AttachedLearner,
+        monitor: ConsistencyMonitor,
         *,
         asked: Swarm | str | None,
     ) -> None:
         self.asked = asked
         """The `swarm_or_invite` argument passed to `attach`."""
         self.swarm = swarm
+        self.seed = swarm.seed
+        """A seed for this peer's data order. See `Swarm.seed`."""
         self._learner = learner
+        self._monitor = monitor
+        self._schedule: tuple[SeekableSchedule, int] | None = None
+        """The synchronized scheduler and its length in steps."""
         self._thread = ScriptThread(open_model=learner.copy_in, close_model=learner.write_back)
         self._mode: ScriptMode | None = None
         self._steps = swarm.run.training.steps
@@ -163,8 +188,11 @@ class Attachment:
         swarm.take_part(
             self._make_mode, on_end=self._thread.end, while_leaving=self._thread.serve_leaving
         )
-        self._hook = optimizer.register_step_post_hook(self._stepped)
-        atexit.register(self._go)
+        self._hooks = (
+            optimizer.register_step_pre_hook(lambda *_: self._seek_schedule()),
+            optimizer.register_step_post_hook(self._stepped),
+        )
+        atexit.register(self.leave, average=False)
         try:
             self._until_batch()
         except BaseException:
@@ -199,6 +227,53 @@ class Attachment:
         alone = not self.is_here and self._learner.trained >= self._steps
         return self._thread.free.is_set() or alone
 
+    @property
+    def step(self) -> int:
+        """The number of steps that the run has completed, including any before this peer joined."""
+        step = self._mode.step if self._mode is not None else 0
+        return min(self._steps, step if self.is_here else max(step, self._learner.trained))
+
+    @property
+    def steps(self) -> int | None:
+        """The length of the run, or `None` if it has no limit."""
+        return None if self._steps == WITHOUT_END else self._steps
+
+    def shuffle(self, loader: Iterable[Any]) -> None:
+        """Give a shuffling `DataLoader` this peer's own order. Call this before iterating over it.
+
+        The peer that started the run keeps its order. Other peers log a warning if the loader has
+        no random sampler.
+        """
+        if self.seed and not reseed(loader, self.seed):
+            log.warning(
+                "the data loader has no random sampler, so peers with the same dataset may train "
+                "on identical batches: shuffle or shard the dataset differently on each peer"
+            )
+
+    def sync_scheduler(self, scheduler: Any, *, steps: int | None = None) -> None:
+        """Keep a learning-rate scheduler at the run's progress, now and before each optimizer step.
+
+        Args:
+          scheduler: A `torch.optim.lr_scheduler` scheduler, or Accelerate's wrapper around one. The
+            loop may continue to call its `step()`.
+          steps: The scheduler's own length in steps or epochs, which is stretched over the run.
+            Defaults to the run's length.
+
+        Raises:
+          NodeError: If the scheduler depends on a metric, or `steps` is given for an endless run.
+        """
+        if not is_step_based(scheduler):
+            raise ConfigError(f"{type(scheduler).__name__} is not a step-based scheduler")
+        if steps is not None and self.steps is None:
+            raise ConfigError("a schedule cannot be stretched over an endless run", "omit `steps`")
+        self._schedule = SeekableSchedule(scheduler), steps or self._steps
+        self._seek_schedule()
+
+    def _seek_schedule(self) -> None:
+        if self._schedule is not None and self.step < self._steps:
+            schedule, length = self._schedule
+            schedule.seek(self.step * length // self._steps)
+
     def status(self) -> dict[str, Any]:
         """Return the node's status in the format of `murmura status --json`.
 
@@ -223,8 +298,10 @@ class Attachment:
           average: If `False`, leaves immediately without changing the model.
         """
         try:
-            if average and self.is_here and threading.get_ident() == self._script:
-                self._average_last()
+            if self.is_here and threading.get_ident() == self._script:
+                self._monitor.check()
+                if average:
+                    self._average_last()
         finally:  # Ctrl-C ends the wait, too
             self._go()
 
@@ -242,8 +319,9 @@ class Attachment:
 
     def _go(self) -> None:
         with self._lock:
-            self._hook.remove()
-            atexit.unregister(self._go)
+            for hook in self._hooks:
+                hook.remove()
+            atexit.unregister(self.leave)
             for place in [place for place, here in _of_thread.items() if here is self]:
                 del _of_thread[place]
             if self.is_here:
@@ -265,7 +343,7 @@ class Attachment:
     # --- after each step, in the script's thread ---
 
     def _make_mode(self, context: RunContext) -> Mode:
-        self._mode = MODES[context.run.mode](context, self._learner, self._thread)
+        self._mode = MODES[context.run.mode](context, self._learner, self._thread, self._monitor)
         return self._mode
 
     def _stepped(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
@@ -274,6 +352,7 @@ class Attachment:
         if skipped is not None and bool(skipped):
             return
         if self.is_here:
+            self._monitor.stepped()
             self._thread.batch_done()
             self._until_batch()
             if self._mode is not None:

@@ -11,6 +11,7 @@ Example:
 
 from __future__ import annotations
 
+import hashlib
 import queue
 import shutil
 import tempfile
@@ -130,6 +131,17 @@ class Swarm:
         node = self._here
         text: str = self.in_trio(lambda: node.membership.invite(node.host.addresses()).to_text())
         return text
+
+    @property
+    def seed(self) -> int:
+        """A seed for this peer's data order, below 2**31.
+
+        It is 0 for the peer that started the run, and derived from the peer ID for all others.
+        """
+        node = self._here
+        if node.membership.first and not node.config.join:
+            return 0
+        return 1 + int.from_bytes(hashlib.sha256(node.host.peer_id).digest()) % (2**31 - 1)
 
     def status(self) -> dict[str, Any]:
         """Return the node's status in the format of `murmura status --json`."""

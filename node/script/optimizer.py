@@ -12,6 +12,7 @@ Example:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, Protocol, TypeAlias
 
 import torch
@@ -21,19 +22,22 @@ from murmura.node.script.join import Swarm
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec, ScriptDataSpec, ScriptModelSpec, SgdSpec, TrainingSpec
+from murmura.protocols.schema import SchemaError
 from murmura.swarm.collective.script import ScriptCollectiveMode
 from murmura.swarm.gossip.script import ScriptGossipMode
 from murmura.swarm.hosting.torch_state import closure_problem, name_of
+from murmura.swarm.learner.attached import ScriptLearner
+from murmura.swarm.learner.consistency import ConsistencyMonitor
 from murmura.swarm.learner.script import (
     WITHOUT_END,
     Company,
     NetworkEndedError,
-    ScriptLearner,
     ScriptThread,
     VectorLearner,
     model_spec,
     named_parameters,
 )
+from murmura.swarm.learner.unshared import UnsharedState
 from murmura.swarm.mode import Mode, RunContext
 
 Strategy: TypeAlias = GossipSpec | CollectiveSpec
@@ -45,12 +49,18 @@ class ScriptMode(Mode, Protocol):
     @property
     def company(self) -> Company: ...
 
+    @property
+    def step(self) -> int: ...
+
     def stop(self) -> None:
         """The script trains no further step: be in a last average, and set `ScriptThread.free`."""
         ...
 
 
-MODES: Final[dict[str, Callable[[RunContext, VectorLearner, ScriptThread], ScriptMode]]] = {
+_MakeMode: TypeAlias = Callable[
+    [RunContext, VectorLearner, ScriptThread, ConsistencyMonitor | None], ScriptMode
+]
+MODES: Final[dict[str, _MakeMode]] = {
     "gossip": ScriptGossipMode,
     "collective": ScriptCollectiveMode,
 }
@@ -93,15 +103,44 @@ def attached_run(
       steps: Length of the run, after which all peers have the same model. `None` means no limit.
     """
     strategy = strategy or _together(steps)
+    training = TrainingSpec(steps=steps or WITHOUT_END, evaluate_every=0)
+    if isinstance(strategy, CollectiveSpec) and strategy.recipe:
+        training = replace(training, batch=1)  # the unit of work is one optimizer step
     return RunSpec(
         name=name,
         mode="collective" if isinstance(strategy, CollectiveSpec) else "gossip",
         data=ScriptDataSpec(kind="script"),
         model=model,
         optimizer=SgdSpec(kind="sgd"),  # of no effect, as above
-        training=TrainingSpec(steps=steps or WITHOUT_END, evaluate_every=0),
+        training=training,
         table=strategy,
     )
+
+
+def with_shared_budget(strategy: Strategy | None, total_steps: int) -> CollectiveSpec:
+    """Return the strategy of a run whose peers share `total_steps`. Raises ConfigError."""
+    if not isinstance(total_steps, int) or total_steps < 1:
+        raise ConfigError(f"total_steps must be a positive integer, not {total_steps!r}")
+    if isinstance(strategy, GossipSpec):
+        raise ConfigError("gossip runs cannot share total_steps", "use `steps`, or murmura.DiLoCo")
+    strategy = strategy or CollectiveSpec()
+    try:
+        return replace(strategy, recipe=strategy.recipe or "fine-tuning")
+    except SchemaError as error:
+        raise ConfigError(
+            f"a run with total_steps chooses {error.path} itself", "remove it from `strategy`"
+        ) from error
+
+
+def check_strategy(strategy: Strategy | None, run: RunSpec) -> None:
+    """Raise ConfigError if a script asks for a different strategy than the run's."""
+    accepted = [None, run.table]
+    if isinstance(run.table, CollectiveSpec):
+        accepted.append(replace(run.table, recipe=""))  # `total_steps` adds the recipe
+    if strategy not in accepted:
+        raise ConfigError(
+            "this strategy is not the run's", "omit `strategy`: the run defines how peers average"
+        )
 
 
 def _together(steps: int | None) -> CollectiveSpec:
@@ -120,7 +159,7 @@ def _together(steps: int | None) -> CollectiveSpec:
 class Optimizer(torch.optim.Optimizer):
     """Wraps a PyTorch optimizer and averages its parameters with other peers between steps.
 
-    The script keeps its model, whose parameters are transparently moved into a contiguous buffer.
+    The script keeps its model, whose parameters remain ordinary tensors and are updated in place.
     The constructor blocks until the initial parameters are available: the script's own, or a peer's
     if the run is in progress.
 
@@ -129,6 +168,8 @@ class Optimizer(torch.optim.Optimizer):
       optimizer: Any `torch.optim` optimizer except LBFGS. Parameters are identified by name if it
         was built from `model.named_parameters()`, or by index if from `model.parameters()`.
       strategy: The averaging strategy. Defaults to the run's strategy, and must match it if given.
+      model: The model being optimized. If given, differences between peers in its frozen weights,
+        buffers and settings are reported, as with `murmura.attach`.
 
     Raises:
       NodeError: If the run uses a different model, mode or strategy.
@@ -140,15 +181,20 @@ class Optimizer(torch.optim.Optimizer):
         optimizer: torch.optim.Optimizer,
         *,
         strategy: Strategy | None = None,
+        model: torch.nn.Module | None = None,
     ) -> None:
         _check(swarm, optimizer, strategy)
         self._optimizer = optimizer
         # What torch does for an optimizer that was pickled: hooks of its own, and no parameters to take.
         self.__setstate__({"defaults": optimizer.defaults})
-        self._thread = ScriptThread()
-        self._learner = ScriptLearner(optimizer)
+        learner = self._learner = ScriptLearner(optimizer)
+        self._thread = ScriptThread(open_model=learner.copy_in, close_model=learner.write_back)
+        self._monitor: ConsistencyMonitor | None = None
+        if model is not None:
+            state = UnsharedState(model, optimizer, learner.named_parameters())
+            self._monitor = ConsistencyMonitor(state)
         swarm.take_part(
-            lambda context: MODES[swarm.run.mode](context, self._learner, self._thread),
+            lambda context: MODES[swarm.run.mode](context, learner, self._thread, self._monitor),
             on_end=self._thread.end,
             while_leaving=self._thread.serve_leaving,
         )
@@ -189,6 +235,8 @@ class Optimizer(torch.optim.Optimizer):
         known = value if callable(loss) else loss
         if known is not None:
             self._learner.loss = float(known)
+        if self._monitor is not None:
+            self._monitor.stepped()
         self._thread.batch_done()
         self._until_batch()
         return value
@@ -226,8 +274,4 @@ def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | 
         )
     if run.mode == "collective" and named_parameters(optimizer)[0][1].dtype != torch.float32:
         raise ConfigError("the parameters of a model in a run of mode collective must be float32")
-    if strategy is not None and strategy != run.table:
-        raise ConfigError(
-            "this strategy is not the run's",
-            "leave `strategy` away: the run says how peers average",
-        )
+    check_strategy(strategy, run)

@@ -17,13 +17,14 @@ from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from murmura.node.errors import BusyError, NodeError
 from murmura.node.host.files import exclusive
 from murmura.node.host.paths import default_state_dir
 from murmura.node.script.attach import Attachment, attach
 from murmura.node.script.join import Swarm
+from murmura.node.script.schedule import SeekableSchedule, is_step_based
 
 if TYPE_CHECKING:
     from murmura.node.script.optimizer import Strategy
@@ -46,10 +47,15 @@ class TrainerCallback(_Base):  # type: ignore[misc]
     with the same model, which `save_model` can then write. A Trainer that reaches its own step
     limit first leaves early.
 
+    Each peer shuffles its dataset differently, and its learning-rate schedule follows the run's
+    progress.
+
     Args:
       swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and
         prints its invite.
       strategy: The averaging strategy. See `murmura.attach`.
+      total_steps: Makes a new run a budget of this many steps shared by all peers, so that more
+        peers finish sooner. `"auto"` uses the number of steps that this Trainer would take alone.
       **options: Additional keyword arguments for `murmura.attach`.
     """
 
@@ -58,20 +64,31 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         swarm_or_invite: Swarm | str | None = None,
         *,
         strategy: Strategy | None = None,
+        total_steps: int | Literal["auto"] | None = None,
         **options: Any,
     ) -> None:
         self._asked = swarm_or_invite
         self._strategy = strategy
+        self._total_steps = total_steps
         self._options = options
         self.attached: Attachment | None = None
         """The `Attachment`, available during and after training."""
 
     def on_train_begin(
-        self, args: Any, state: Any, control: Any, *, model: Any, optimizer: Any, **_: Any
+        self,
+        args: Any,
+        state: Any,
+        control: Any,
+        *,
+        model: Any,
+        optimizer: Any,
+        lr_scheduler: Any = None,
+        train_dataloader: Any = None,
+        **_: Any,
     ) -> None:
         if self.attached is not None:
             self.attached.leave()
-        options = {"steps": state.max_steps, "steps_done": state.global_step, **self._options}
+        options = self._length(state, lr_scheduler) | self._options
         if not isinstance(self._asked, Swarm):
             options.setdefault("state_dir", _identity_of(args.output_dir))
         self.attached = attach(
@@ -80,6 +97,20 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         frame = _train_of(sys._getframe())
         if frame is not None:
             _leave_after(self.attached, frame)
+        self.attached.shuffle(train_dataloader)
+        if self.attached.steps is not None and is_step_based(lr_scheduler):
+            self.attached.sync_scheduler(lr_scheduler, steps=state.max_steps)
+
+    def _length(self, state: Any, scheduler: Any) -> dict[str, Any]:
+        """Return the arguments of `attach` for the run's length and the steps already completed."""
+        if self._total_steps is None:
+            return {"steps": state.max_steps, "steps_done": state.global_step}
+        total = state.max_steps if self._total_steps == "auto" else self._total_steps
+        # `global_step` counts only this peer's steps; a restored scheduler has the run's progress.
+        done = state.global_step
+        if done and is_step_based(scheduler):
+            done = SeekableSchedule(scheduler).position * total // state.max_steps
+        return {"total_steps": total, "steps_done": done}
 
     def on_log(self, args: Any, state: Any, control: Any, logs: Any = None, **_: Any) -> None:
         if self.attached is not None and logs and "loss" in logs:

@@ -3,15 +3,34 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Any
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any, Final
 
+import trio
+
+from murmura.protocols.collective.messages import (
+    PeerStatus,
+    StatusWanted,
+    decode_message_untrusted,
+    encode_message,
+)
+from murmura.protocols.collective.planner import first_plan
+from murmura.protocols.collective.settings import budget_of
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectivePeer
 from murmura.swarm.learner.script import Company
 from murmura.swarm.resources import Resources
 from murmura.swarm.tensors.wire import bytes_of
 from murmura.swarm.whole_model.script import ScriptMode
+
+_HANDOVER_S: Final = 120.0
+"""How long a script that has finished waits for other peers to fetch the final model."""
+_POLL_S: Final = 0.5
+_STATUS_TIMEOUT_S: Final = 8.0
 
 
 class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
@@ -19,13 +38,21 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
 
     def _model_of(self, learner: Any) -> Holder:
         holder = Holder(learner, self._spec)
+        plan = None
+        if self._spec.recipe and learner.trained:  # resumed from the script's own checkpoint
+            budget = budget_of(self._run)
+            plan = first_plan(budget, min(learner.trained, budget.steps - 1))
         holder.histories = [
-            History(lines=(_line_of(holder, index),)) for index in range(len(holder.fragments))
+            History(lines=(_line_of(holder, index),), plan=plan)
+            for index in range(len(holder.fragments))
         ]
         if self._learner.statistics:
             holder.outer.has_statistics(self._learner.statistics, self._learner.layout)
         holder.step = self._learner.trained
         return holder
+
+    def _members(self) -> Collection[PeerID]:
+        return () if self._peer is None else tuple(self._peer.core.contacts)
 
     def stop(self) -> None:
         """Be in a last average before the script leaves; `ScriptThread.free` is set when that is over."""
@@ -52,7 +79,30 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
     async def _finished(self, resources: Resources) -> None:
         """The script goes on when the last average is in its model, so that all end with the same one."""
         await super()._finished(resources)
+        if self._spec.recipe and self._peer is not None and self._model is not None:
+            # Adopting a fetched state leaves rounding errors in the local parameters.
+            await resources.compute.run_own(self._model.take_outer, 0)
+            # Peers on standby were not in the last round, and the script is about to exit.
+            with trio.move_on_after(_HANDOVER_S):
+                for peer in set(self._members()) - set(self._peer.last_group):
+                    await self._wait_until_finished(resources.caller, peer)
         self._thread.free.set()
+
+    async def _wait_until_finished(self, caller: Caller, peer: PeerID) -> None:
+        """Return when a peer has the final model, has left or does not respond."""
+        request, steps = encode_message(StatusWanted()), self._run.training.steps
+        with suppress(*CALL_FAILURES):
+            while peer in self._members():
+                answer = await caller.call(
+                    peer, COLLECTIVE_SERVICE, request, deadline_s=_STATUS_TIMEOUT_S
+                )
+                with caller.guard.blaming(peer):
+                    status = decode_message_untrusted(answer.message)
+                if not isinstance(status, PeerStatus) or any(
+                    fragment.version >= steps for fragment in status.fragments
+                ):
+                    return
+                await trio.sleep(_POLL_S)
 
 
 def _line_of(holder: Holder, fragment: int) -> bytes:

@@ -8,13 +8,14 @@ So a step at which nothing is averaged costs no copy, and no wait for the device
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 
 import torch
 from torch import Tensor
 
 from murmura.swarm.learner.identity import Named
-from murmura.swarm.learner.script import VectorLearner
+from murmura.swarm.learner.script import VectorLearner, named_parameters
 
 
 class AttachedLearner(VectorLearner):
@@ -58,3 +59,15 @@ class AttachedLearner(VectorLearner):
     def _is_finite(self) -> bool:
         """Seen when the model is averaged: looking at each step would wait for the device."""
         return True
+
+
+class ScriptLearner(AttachedLearner):
+    """The parameters of `murmura.Optimizer`, in the optimizer's order and dtype."""
+
+    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
+        named = named_parameters(optimizer)
+        super().__init__(optimizer, named, dtype=named[0][1].dtype)
+
+    @torch.no_grad()
+    def _is_finite(self) -> bool:
+        return math.isfinite(sum(parameter.sum() for _, parameter in self._named))

@@ -23,6 +23,7 @@ from murmura.swarm.tensors.wire import bytes_of
 Shape: TypeAlias = tuple[int, ...]
 Named: TypeAlias = list[tuple[str, Tensor]]
 
+RUNNING_STATISTICS: Final = ("running_mean", "running_var")
 _SAMPLES: Final = 256
 """Numbers of each frozen tensor that are compared: two base models differ in all of them, and a large one is not read through."""
 _COUNT_MAX: Final = 1 << 16
@@ -53,7 +54,7 @@ def trained_and_frozen(model: nn.Module, optimizer: torch.optim.Optimizer) -> tu
 def running_statistics(model: nn.Module) -> Named:
     """Return the buffers that training changes and that a mean of several peers makes sense of: those of norms."""
     named = _plain_names(model.named_buffers())
-    return [(name, b) for name, b in named if name.endswith(("running_mean", "running_var"))]
+    return [(name, b) for name, b in named if name.endswith(RUNNING_STATISTICS)]
 
 
 def attached_spec(trained: Named, frozen: Named) -> ScriptModelSpec:
@@ -62,7 +63,7 @@ def attached_spec(trained: Named, frozen: Named) -> ScriptModelSpec:
     told = [
         "murmura attached model",
         [[name, list(shape)] for name, shape in shapes.items()],
-        [[name, list(parameter.shape), _sample(parameter)] for name, parameter in frozen],
+        [[name, list(parameter.shape), sample_of(parameter)] for name, parameter in frozen],
     ]
     lines = ((name, shape) for name, shape in folded(shapes) if len(name) <= TENSOR_NAME_MAX)
     return ScriptModelSpec(
@@ -136,13 +137,14 @@ def difference(run: ScriptModelSpec, ours: ScriptModelSpec) -> str:
 def _plain_names(tensors: Iterable[tuple[str, Tensor]]) -> Named:
     """Return tensors under the names that they have without `torch.compile` and wrappers, by name and number."""
     named = list(tensors)
-    plain = [(_unwrapped(name), tensor) for name, tensor in named]
+    plain = [(unwrapped(name), tensor) for name, tensor in named]
     if len(dict(plain)) < len(named):  # a model of somebody's own has such names by itself
         plain = named
     return sorted(plain, key=lambda pair: _order(pair[0]))
 
 
-def _unwrapped(name: str) -> str:
+def unwrapped(name: str) -> str:
+    """Remove the name components that `torch.compile` and DistributedDataParallel add."""
     steps = [step for step in name.split(".") if step != "_orig_mod"]
     while len(steps) > 1 and steps[0] == "module":  # DistributedDataParallel's
         del steps[0]
@@ -154,7 +156,7 @@ def _order(name: str) -> list[tuple[int, str]]:
     return [(int(step), "") if step.isdecimal() else (-1, step) for step in name.split(".")]
 
 
-def _sample(parameter: Tensor) -> bytes:
+def sample_of(parameter: Tensor) -> bytes:
     """Return some numbers of a tensor, in a precision that a copy of it in another dtype has as well."""
     flat = parameter.detach().reshape(-1)
     chosen = flat[:: max(1, flat.numel() // _SAMPLES)][:_SAMPLES]

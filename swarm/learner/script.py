@@ -273,13 +273,23 @@ class VectorLearner:
 
     def train_batch(self) -> TrainedBatch:
         """Called when the script has done it."""
+        if not self.is_idle:
+            self.trained += 1
+        return self._outcome()
+
+    def train_samples(
+        self, positions: Sequence[int], *, progress: float, scale: float
+    ) -> TrainedBatch:
+        """Record one step of a shared budget. The script chooses its own data and learning rate."""
+        return self._outcome()
+
+    def _outcome(self) -> TrainedBatch:
         if self.is_idle:
             return TrainedBatch(float("nan"), finite=False)
-        self.trained += 1
         return TrainedBatch(self.loss, finite=self._is_finite())
 
     def _is_finite(self) -> bool:
-        return bool(torch.isfinite(self.flat.sum()))
+        raise NotImplementedError
 
     def batches(self, index: int) -> Batch:
         """The script's data is its own."""
@@ -310,18 +320,3 @@ class VectorLearner:
             for name, view in self.layout.views(self.flat).items():
                 view.copy_(tensors[name])
         self.trained = trained
-
-
-class ScriptLearner(VectorLearner):
-    """The parameters of `murmura.Optimizer`: moved into one vector, which the script's model computes on from then on."""
-
-    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
-        named = named_parameters(optimizer)
-        first = named[0][1]
-        elements = sum(parameter.numel() for _, parameter in named)
-        flat = torch.empty(elements, dtype=first.dtype, device=first.device)
-        super().__init__(optimizer, named, flat)
-        with torch.no_grad():
-            for (_, parameter), view in zip(named, self.layout.views(flat).values(), strict=True):
-                view.copy_(parameter)
-                parameter.data = view

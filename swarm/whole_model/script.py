@@ -3,24 +3,52 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, cast
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, cast
 
 import trio
 
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.learner.consistency import ConsistencyMonitor
 from murmura.swarm.learner.script import ScriptThread, VectorLearner
-from murmura.swarm.mode import RunContext
+from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.whole_model.fingerprints import FingerprintExchange
 from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode, announce_alone
+
+_LAST_COMPARISON_S: Final = 1.0
 
 
 class ScriptMode(WholeModelMode[ModelT, PeerT]):
     """Stands before a mode among the bases of a class."""
 
-    def __init__(self, context: RunContext, learner: VectorLearner, thread: ScriptThread) -> None:
+    def __init__(
+        self,
+        context: RunContext,
+        learner: VectorLearner,
+        thread: ScriptThread,
+        monitor: ConsistencyMonitor | None,
+    ) -> None:
         super().__init__(context)
         self._learner = learner
         self._thread = thread
-        self._run_batch = thread.run_batch
+        self._monitor = monitor
+        self._exchange: FingerprintExchange | None = None
+        self._run_batch = self._next_batch
+
+    @property
+    def step(self) -> int:
+        """The run's progress in steps."""
+        return self._step or 0
+
+    def _members(self) -> Collection[PeerID]:
+        return self._claims.keys()
+
+    async def _next_batch(self, record: Callable[[], Any]) -> Any:
+        if self._exchange is not None:
+            self._exchange.check_members()
+        return await self._thread.run_batch(record)
 
     def _model_of(self, learner: Any) -> ModelT:
         """Return the script's model as the mode has one."""
@@ -30,7 +58,25 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         scripted = dataclasses.replace(resources, compute=cast("Any", self._thread))
-        await super().run(scripted, task_status=task_status)
+        async with trio.open_nursery() as nursery:
+            if self._monitor is not None:
+                self._exchange = FingerprintExchange(
+                    self._monitor.fingerprint,
+                    resources.caller,
+                    members=self._members,
+                    report=self._monitor.compare,
+                )
+                nursery.start_soon(self._exchange.run)
+            await super().run(scripted, task_status=task_status)
+
+    def wire(self) -> Mapping[str, Endpoint]:
+        return {**super().wire(), **(self._exchange.wire() if self._exchange else {})}
+
+    def progress(self) -> Progress:
+        progress = super().progress()
+        if self._monitor is None:
+            return progress
+        return dataclasses.replace(progress, warnings=(*progress.warnings, *self._monitor.warnings))
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """The model is there already."""
@@ -40,5 +86,9 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         return True
 
     async def drain(self, deadline_s: float) -> None:
+        if self._exchange is not None:
+            with trio.move_on_after(_LAST_COMPARISON_S):
+                await self._exchange.compare()
+            deadline_s -= _LAST_COMPARISON_S
         self._thread.leaving.set()
         await super().drain(deadline_s)

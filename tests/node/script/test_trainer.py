@@ -29,11 +29,13 @@ class Counting(torch.utils.data.Dataset[Any]):
 
     def __init__(self, offset: int) -> None:
         self._offset = offset
+        self.seen: list[int] = []
 
     def __len__(self) -> int:
         return 40 * STEPS
 
     def __getitem__(self, index: int) -> dict[str, Tensor]:
+        self.seen.append(index)
         row = (torch.arange(8) * (1 + index % 3) + index + self._offset) % 32
         return {"input_ids": row, "labels": row}
 
@@ -65,6 +67,7 @@ def test_two_trainers_save_the_same_model(tmp_path: Path) -> None:
     models = llama(1), llama(2)
     # Building a Trainer resets the global state of accelerate, which the two threads share.
     building, built = threading.Lock(), threading.Barrier(2)
+    orders = []
 
     def body(place: int) -> Callable[[Swarm], Path]:
         def run(swarm: Swarm) -> Path:
@@ -73,6 +76,7 @@ def test_two_trainers_save_the_same_model(tmp_path: Path) -> None:
                 ours = trainer(models[place], callback, tmp_path / f"t{place}", offset=place)
             built.wait()
             ours.train()
+            orders.append(ours.train_dataset.seen[:8])
             assert callback.attached.finished
             assert not callback.attached.is_here
             ours.save_model(str(tmp_path / f"saved{place}"))
@@ -83,6 +87,33 @@ def test_two_trainers_save_the_same_model(tmp_path: Path) -> None:
     saved = play(tmp_path, run_of(models[0], TOGETHER, STEPS), body(0), body(1))
     ends = [transformers.LlamaForCausalLM.from_pretrained(path).state_dict() for path in saved]
     assert all(torch.equal(tensor, ends[1][name]) for name, tensor in ends[0].items())
+    assert orders[0] != orders[1]
+
+
+def test_a_trainer_continues_the_schedule_of_the_run(tmp_path: Path) -> None:
+    model = llama(1)
+
+    def body(swarm: Swarm) -> None:
+        callback = murmura.TrainerCallback(swarm, steps_done=STEPS - 5)
+        ours = trainer(model, callback, tmp_path / "t", max_steps=2 * STEPS)
+        ours.train()
+        assert ours.state.global_step == 5
+        assert ours.state.log_history[0]["learning_rate"] == pytest.approx(1e-2 / STEPS)
+
+    play(tmp_path, run_of(model, murmura.DiLoCo(), STEPS), body)
+
+
+@pytest.mark.process
+def test_a_trainer_starts_and_resumes_a_shared_budget(tmp_path: Path) -> None:
+    for checkpoint, steps in ((None, STEPS), (str(tmp_path / "checkpoint-10"), STEPS - 10)):
+        callback = murmura.TrainerCallback(
+            total_steps="auto", listen=("/ip4/127.0.0.1/tcp/0",), state_dir=None
+        )
+        trainer(llama(1), callback, tmp_path, save_strategy="steps", save_steps=10).train(
+            checkpoint
+        )
+        assert callback.attached.finished
+        assert callback.attached.status()["services"]["collective"]["steps_trained"] == steps
 
 
 def test_a_peer_leaves_when_its_trainer_raises(tmp_path: Path) -> None:

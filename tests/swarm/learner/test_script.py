@@ -1,4 +1,4 @@
-"""A script's own optimizer: the swarm moves its parameters, and it computes what it computes alone."""
+"""A script's own optimizer: the swarm copies its parameters, and it computes what it computes alone."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from murmura.swarm.hosting.torch_state import closure_problem
-from murmura.swarm.learner.script import ScriptLearner
+from murmura.swarm.learner.attached import ScriptLearner
 
 KINDS = sorted(
     (
@@ -59,4 +59,6 @@ def test_every_optimizer_of_torch_goes_on_as_alone_or_is_refused(kind: Any) -> N
         _train(ours, optimizer)
         for own, other in zip(ours.parameters(), alone.parameters(), strict=True):
             torch.testing.assert_close(own, other, rtol=1e-12, atol=0.0)
+        learner.copy_in()
         learner.replace_parameters(learner.flat.clone())
+        learner.write_back()
