@@ -12,6 +12,7 @@ from benchmarks.scaling.daemons import time_daemons
 from benchmarks.scaling.runs import LARGER, LORA, SMALL, earlier_defaults, edited, new_file, parsed
 from benchmarks.scaling.swarm import Outcome
 from benchmarks.scaling.trials import Trials
+from murmura.node.run.new import muon_rate
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.load import link_seconds
 
@@ -21,9 +22,9 @@ _CURVE_POINTS: Final = 10
 _LORA_MODEL: Final = "distilbert/distilgpt2"
 _LORA_TOKENS: Final = 384 * 32
 _SWEPT_RATES: Final = {
-    "small": {4: 0.01, 8: 0.015, 16: 0.022},
-    "larger": {8: 0.01, 16: 0.015},
-    "lora": {2: 0.002, 4: 0.003},
+    "small": {4: 0.015, 8: 0.022, 16: 0.033},
+    "larger": {8: 0.016},
+    "lora": {2: 0.002, 4: 0.002},
 }
 """The best rate for each batch size on Tiny Shakespeare. A sweep starts from these."""
 
@@ -77,7 +78,9 @@ class Figures:
         return self._with_costs("4_small_with_costs", self._small)
 
     def larger(self) -> dict[str, Any]:
-        baseline = self._baseline("larger", edited(self._file, **LARGER))
+        baseline = self._baseline(
+            "larger", edited(self._file, **LARGER, lr=muon_rate(LARGER["width"]))
+        )
         return self._with_costs("4_with_costs", baseline) | {"larger_rates": baseline.rates}
 
     def _with_costs(self, name: str, baseline: Baseline) -> dict[str, Any]:

@@ -24,6 +24,8 @@ READ_PER_NUMBER: Final = 10
 large models are given (arXiv:2203.15556)."""
 STEPS_MIN: Final = 300
 BATCH: Final = 16
+_MUON_RATE: Final = 0.022
+"""At width 64; docs/scaling.md has the sweeps."""
 _SHORT_RUN_TOKENS: Final = 8_000_000
 """Shorter runs learn more with half the batch size."""
 CONTEXT: Final = 128
@@ -82,6 +84,10 @@ def size_for(text_bytes: int, cores: int, length: Length = AUTOMATIC) -> Size:
     return fitting[-1] if fitting else SIZES[0]
 
 
+def muon_rate(width: int) -> float:
+    return round(_MUON_RATE * math.sqrt(64 / width), 3)
+
+
 def new_run(
     name: str,
     data: Mapping[str, Any],
@@ -121,7 +127,7 @@ context = {context}         # sequence length in bytes
 
 [optimizer]
 kind = "muon"
-lr = {0.015 if size.width <= 128 else 0.01}            # of the hidden matrices; the other rates are multiples of it
+lr = {muon_rate(size.width)}            # of the hidden matrices; the other rates are multiples of it
 {schedule_keys(min(100, steps // 30))}
 
 [collective]

@@ -22,6 +22,11 @@ TUNING_PASSES: Final = 3
 """Over the text, for a model that can write already: after that it learns the text by heart."""
 BATCH: Final = 8
 STEPS_MIN: Final = 60
+_SHORT_RUN_SAMPLES: Final = 2000
+"""Shorter runs learn more with half the batch size. A pipeline needs all its microbatches."""
+_LORA_RATE: Final = 2e-3
+_FULL_RATE: Final = 2e-4
+"""For 100 steps at width 768; docs/scaling.md has the sweeps."""
 _BYTES_PER_TOKEN: Final = 4
 
 
@@ -50,15 +55,19 @@ def new_tuned_run(
     """
     tokens = tokens or max(1, text_bytes // _BYTES_PER_TOKEN)
     sequences = sequences or max(BATCH, tokens // model.context)
-    batch = min(BATCH, sequences)
-    per_step = batch * tokens / sequences
     # Frozen weights have no gradient, which saves a third of the work.
     per_second = cores * FLOPS_PER_CORE / ((4 + 2 * model.trained_share) * model.parameters)
     passes = TUNING_PASSES if has_weights else PASSES
     total = length.in_tokens(
-        per_pass=tokens, per_second=per_second, usual_passes=passes, least=int(STEPS_MIN * per_step)
+        per_pass=tokens,
+        per_second=per_second,
+        usual_passes=passes,
+        least=int(STEPS_MIN * min(BATCH, sequences) * tokens / sequences),
     )
-    steps = math.ceil(total / per_step)
+    samples = total * sequences / tokens
+    is_short = samples < _SHORT_RUN_SAMPLES and not stages
+    batch = min(sequences, BATCH // 2 if is_short else BATCH)
+    steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     mode = "pipeline" if stages else "collective"
@@ -81,11 +90,17 @@ context = {model.context}         # longest sequence in tokens
 {evaluation_keys(max(5, steps // 20), batch, validation_sequences)}
 
 [optimizer]
-lr = {1e-3 if model.lora or not has_weights else 1e-4}
+lr = {_rate(model, steps) if has_weights else 1e-3:.2g}
 weight_decay = {0.01 if has_weights else 0.1}
 {schedule_keys(min(100, steps // 10))}
 
 {_pipeline(stages, batch) if stages else _collective(model, recipe)}"""
+
+
+def _rate(model: HuggingFaceSpec, steps: int) -> float:
+    """Wider models and longer runs need lower rates."""
+    by_length = max(0.25, min(1.0, math.sqrt(100 / steps)))
+    return (_LORA_RATE if model.lora else _FULL_RATE) * min(1.0, 768 / model.width) * by_length
 
 
 def _adapters(model: HuggingFaceSpec) -> str:

@@ -24,6 +24,8 @@ _OVERLAP_COST: Final = 0.25
 """Overlapped communication still costs this share of its time, in CPU and stale gradients."""
 _ALONE_S: Final = 10.0
 """The round of a peer that is alone, which is how long a joining peer waits."""
+_RATE_MAX: Final = 1.5
+"""At 2, peers that converge within a round would oscillate."""
 _GROWTHS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 32, 64)
 _LOCAL_STEPS: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48, 64, 96, 128, 256, 512, 1024, 4096)
 
@@ -39,16 +41,16 @@ class Recipe:
     peer_cost: float
     """The further loss for each added peer."""
     local_steps_min: int
-    momentum_share: float
-    """How much of the outer gain comes from momentum; the rest comes from the rate."""
+    has_momentum: bool
+    """Outer momentum helps training from scratch, but overshoots in fine-tuning."""
 
 
 RECIPES: Final = {
     "pretraining": Recipe(
-        steps_needed=250, rounds_needed=20, peer_cost=0.06, local_steps_min=8, momentum_share=1.0
+        steps_needed=250, rounds_needed=25, peer_cost=0.06, local_steps_min=8, has_momentum=True
     ),
     "fine-tuning": Recipe(
-        steps_needed=40, rounds_needed=4, peer_cost=0.06, local_steps_min=1, momentum_share=0.0
+        steps_needed=40, rounds_needed=4, peer_cost=0.06, local_steps_min=1, has_momentum=False
     ),
 }
 
@@ -152,12 +154,15 @@ def effective_peers(samples: Sequence[int]) -> float:
 
 def lr_scale(budget: Budget, setup: Setup) -> float:
     """Return the factor on the inner learning rate for the members' smaller batches."""
+    if not budget.recipe.has_momentum:
+        return 1.0
     weighted = sum(b * n for b, n in zip(setup.batches, setup.targets, strict=True))
     return math.sqrt(math.sqrt(weighted / sum(setup.targets) / budget.batch))
 
 
 def outer_rates(recipe: Recipe, samples: Sequence[int]) -> OuterRates:
-    """Averaging M noisy updates shortens them by about the root of M; the outer step restores that."""
+    """Averaging M noisy updates shortens them by up to the root of M; the outer step compensates."""
     gain = math.sqrt(effective_peers(samples))
-    momentum = recipe.momentum_share * (1 - 1 / gain)
-    return OuterRates(gain * (1 - momentum), momentum)
+    if recipe.has_momentum:
+        return OuterRates(1.0, 1 - 1 / gain)
+    return OuterRates(min(_RATE_MAX, math.sqrt(gain)), 0.0)
