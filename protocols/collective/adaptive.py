@@ -14,6 +14,7 @@ A step of the run is one global batch, whoever trains it. In addition to the rul
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
@@ -29,12 +30,19 @@ from murmura.protocols.collective.events import (
     DropMean,
     Job,
     MeanArrived,
+    RolledBack,
     StepWork,
     TimedStep,
     TrainStep,
 )
 from murmura.protocols.collective.fragments import Schedule
-from murmura.protocols.collective.messages import Joining, Overtaken, PeerStatus, RoundBegins
+from murmura.protocols.collective.messages import (
+    Joining,
+    Leaving,
+    Overtaken,
+    PeerStatus,
+    RoundBegins,
+)
 from murmura.protocols.collective.plan import (
     OuterRates,
     Plan,
@@ -92,7 +100,10 @@ class AdaptiveCollective(Collective):
         self._joining: dict[PeerID, tuple[bytes, float]] = {}
         """The state that each joining peer has, and when it said so."""
         self._announced = b""
+        self.step = max(self.step, min(self._fragment.version, budget.steps))
         self._follow_plan(trained_to=self.step if self._fragment.trained else 0)
+        if self._fragment.may_count:
+            self.workload.handed_in = self.workload.samples
         self._follow_step()
 
     # --- what the shell reads ---
@@ -104,13 +115,21 @@ class AdaptiveCollective(Collective):
     @property
     def status(self) -> PeerStatus:
         """A peer that only follows the run reports step 0, so that its old state outvotes nobody."""
-        return replace(super().status, step=0) if self._is_outside else super().status
+        return replace(super().status, step=0) if self.is_outside else super().status
 
     @property
     def standby_until(self) -> int:
         """The step at which this peer's standby ends; 0 if it is not on standby."""
         until = next((item.until for item in self.plan.standby if item.name == self._name), 0)
-        return until if until and self._is_outside and self._members() else 0
+        return until if until and self.is_outside and self._members() else 0
+
+    @property
+    def run_step(self) -> int:
+        """The run's progress. On standby it is known only from the rounds that members announce."""
+        if not self.standby_until:
+            return self.step
+        heard = [self._heard[peer].version for peer in self._members() if peer in self._heard]
+        return min(self.budget.steps, max(self.step, statistics.median_low(heard or [0])))
 
     @property
     def steps_to_average(self) -> int:
@@ -144,7 +163,8 @@ class AdaptiveCollective(Collective):
             max(0, trained_to * self.budget.batch - self.plan.done) * share.target // self._span
         )
         self.workload.samples += skipped
-        self.workload.assign(range(share.start, share.start + share.count)[skipped:])
+        first = share.start + max(0, skipped - share.backlog)
+        self.workload.assign(range(first, share.start + share.count))
 
     def _share_first_batch(self) -> None:
         peers = sorted((self._own, *self.contacts))
@@ -164,7 +184,8 @@ class AdaptiveCollective(Collective):
         return self._fragment.version >= self.budget.steps
 
     @property
-    def _is_outside(self) -> bool:
+    def is_outside(self) -> bool:
+        """The current round has no share for this peer."""
         return bool(self.plan.shares) and self.share is None and not self._is_over
 
     @property
@@ -196,10 +217,13 @@ class AdaptiveCollective(Collective):
         self._now_s = event.now_s
         if isinstance(event, TimedStep):
             self.workload.timed_step(event.samples, event.gradient_s, event.overhead_s)
+        elif isinstance(event, RolledBack):
+            self.workload.rolled_back(in_transit=self._fragment.round != "none")
         effects, line = super().handle(event), self._fragment.line
         asks = any(isinstance(effect, AskStatus) for effect in effects)
-        is_joining = not self.ready or self._is_outside or self.progress.is_behind
-        if is_joining and (asks or line != self._announced) and not self.standby_until:
+        is_joining = not self.ready or self.is_outside or self.progress.is_behind
+        wants_work = not (self.standby_until or self._is_leaving)
+        if is_joining and wants_work and (asks or line != self._announced):
             self._announced = line
             effects += [Send(peer, Joining(line)) for peer in self.contacts[:CALLED_MAX]]
         return effects
@@ -207,14 +231,22 @@ class AdaptiveCollective(Collective):
     def _received(self, event: Received) -> Sequence[CollectiveEffect]:
         match event.message:
             case Joining() if event.peer not in self.contacts:
+                self._stopping.returned(event.peer)
                 return self._stranger(event.now_s)
             case Joining(line):
                 self._joining[event.peer] = line, event.now_s
                 return ()
-            case Overtaken(0, line) if self._is_outside and event.peer in self._members():
+            case Overtaken(0, line) if self.is_outside and event.peer in self._members():
                 return () if line in self._fragment.lines else self._cancel(0)
+            case Leaving() if self._waits_only_for(event.peer):
+                return [*super()._received(event), *self._cancel(0)]
             case _:
                 return super()._received(event)
+
+    def _waits_only_for(self, peer: PeerID) -> bool:
+        """Tell whether a round needs this peer, which has not begun it."""
+        call = self._heard.get(peer)
+        return self.gathering.peers == {peer} and not (call and call.line == self._fragment.line)
 
     def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
         fragment = self._fragment
@@ -246,7 +278,7 @@ class AdaptiveCollective(Collective):
     def _mean_arrived(self, event: MeanArrived) -> Sequence[CollectiveEffect]:
         if dropped := super()._mean_arrived(event):
             return dropped
-        if self._is_outside and not self._has_asked and not set(event.group) & set(self._members()):
+        if self.is_outside and not self._has_asked and not set(event.group) & set(self._members()):
             self._miss(event.now_s, self._fragment)  # only latecomers: the members have moved on
             return [DropMean(0)]
         if len(event.group) > 1:
@@ -277,6 +309,8 @@ class AdaptiveCollective(Collective):
         if finite and self._outcome is not None:
             fragment.plan, fragment.trained = self._outcome[1], max(0, fragment.trained)
             self.workload.averaged()
+            if len(fragment.plan.shares) < len(fragment.group):
+                self.workload.group_shrank()
             self._follow_plan()
             self._heard = {p: call for p, call in self._heard.items() if call.line == fragment.line}
             self._joining = {
@@ -364,6 +398,8 @@ class AdaptiveCollective(Collective):
     def _is_entry_due(self) -> bool:
         """Enter the members' round, or take the run over if they are gone or silent."""
         if self.standby_until:
+            if self.run_step >= self.standby_until:  # no further call follows the last round
+                self.progress.doubt(self._now_s)
             return False
         if self._call():
             return True

@@ -34,13 +34,16 @@ from murmura.protocols.collective.recipe import (
     lr_scale,
     outer_rates,
 )
+from murmura.protocols.errors import RemoteProtocolError
 
 SPEED_RATIO_MAX: Final = 8.0
-_STANDBY_GAIN: Final = 1.1
+STANDBY_GAIN: Final = 1.1
 """Peers go on standby only if the run is at least this much faster without them."""
 _RETRY_ROUNDS: Final = 50
 """A standby lasts at least as long as this many rounds with that peer, so retries cost little."""
 _SAMPLE_S_MIN: Final = 1e-9
+_POSITIONS: Final = 1 << 55
+"""The cursor wraps here, so that the successor of any plan can be encoded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,17 @@ class _Member:
 def first_plan(budget: Budget, step: int = 0) -> Plan:
     """Return the plan of a run that starts at `step`: one global batch."""
     return Plan(version=step + 1, done=step * budget.batch, cursor=(step + 1) * budget.batch)
+
+
+def check_plan_untrusted(budget: Budget, plan: Plan, version: int) -> None:
+    """Check that a fetched plan can follow the state of `version`. Raises RemoteProtocolError."""
+    ends = (plan.version, *(item.until for item in plan.standby))
+    if max(ends) > budget.steps or plan.version < min(version + 1, budget.steps):
+        raise RemoteProtocolError("a plan for steps outside the rest of the run")
+    if plan.done + sum(share.count for share in plan.shares) > budget.samples:
+        raise RemoteProtocolError("a plan with more work than the run has")
+    if not 0 < len(plan.shares) == len({share.name for share in plan.shares}):
+        raise RemoteProtocolError("a plan without members, or with one of them twice")
 
 
 def next_plan(
@@ -84,11 +98,11 @@ def next_plan(
     if is_last := ends_at >= budget.steps:
         wanted = [-(-(budget.samples - done) * target // sum(targets)) for target in targets]
 
-    shares, cursor = [], plan.cursor
+    shares, cursor = [], plan.cursor % _POSITIONS
     free = max(0, budget.samples - done - sum(member.report.backlog for member in members))
     for member, batch, target, want in zip(members, setup.batches, targets, wanted, strict=True):
         backlog = member.report.backlog
-        count = min(max(0, want - backlog), free - (cursor - plan.cursor))
+        count = min(max(0, want - backlog), free)
         share = Share(
             name=member.name,
             batch=batch,
@@ -99,7 +113,7 @@ def next_plan(
             sample_s=member.cost.sample_s if member.report.sample_s else 0.0,
         )
         shares.append(share)
-        cursor += count
+        cursor, free = cursor + count, free - count
     steps_s = [m.cost.step_s(share.batch) for m, share in zip(members, shares, strict=True)]
     length = sum(share.target for share in shares) / sum(setup.targets)
     return outer_rates(budget.recipe, credited), Plan(
@@ -130,6 +144,8 @@ def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
         assigned = share.backlog + share.count if share else 0
         samples = min(report.samples, assigned)
         report = replace(report, samples=samples, backlog=min(report.backlog, assigned - samples))
+        if len(shares) < len(plan.shares):  # an absent member may have caused the recent delays
+            report = replace(report, link_s=report.best_link_s)
         others = [measured[other] for other in ranked if other != name]
         cost = measured.get(name, Cost(1.0))
         if others:
@@ -176,7 +192,7 @@ def _best_group(
     groups = ([m for m in everybody if m.name not in left] for left in dict.fromkeys(suspects))
     best = max(map(option, groups), key=lambda found: found[1].useful_samples_per_s)
     speed = best[1].useful_samples_per_s
-    if speed < _STANDBY_GAIN * whole[1].useful_samples_per_s:
+    if speed < STANDBY_GAIN * whole[1].useful_samples_per_s:
         return *whole, 0
     pause = int(_RETRY_ROUNDS * max(link_s, slowest_s) * speed / budget.batch)
     return *best, max(1, budget.steps // ROUNDS_MIN, pause)

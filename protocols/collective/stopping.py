@@ -42,6 +42,9 @@ class Stopping:
     def left(self, now_s: float, peer: PeerID) -> None:
         self._left_s[peer] = now_s
 
+    def returned(self, peer: PeerID) -> None:
+        self._left_s.pop(peer, None)
+
     def has_gone(self, now_s: float, peer: PeerID) -> bool:
         """Tell whether a peer has left, though the directory may still name it."""
         return now_s < self._left_s.get(peer, -math.inf) + GONE_S

@@ -50,6 +50,10 @@ class Workload:
     def averaged(self) -> None:
         self.samples, self.handed_in = self.samples - self.handed_in, 0
 
+    def rolled_back(self, *, in_transit: bool) -> None:
+        """The local model has lost its work. An update that is in transit still counts."""
+        self.samples = self.handed_in = self.handed_in if in_transit else 0
+
     def timed_step(self, samples: int, gradient_s: float, overhead_s: float) -> None:
         self._steps.append(
             Cost(min(SECONDS_MAX, gradient_s / samples), min(SECONDS_MAX, overhead_s))
@@ -58,6 +62,11 @@ class Workload:
     def timed_round(self, seconds: float) -> None:
         self._links_s.append(min(SECONDS_MAX, seconds))
         self._best_link_s = min(self._best_link_s, seconds)
+
+    def group_shrank(self) -> None:
+        """The peer that is gone may have caused the recent delays, so assume the best again."""
+        if self._links_s:
+            self._links_s[-1] = self._best_link_s
 
     @property
     def cost(self) -> Cost:

@@ -77,8 +77,8 @@ class Holder:
         """Of these, by fragment, those that are in no average yet."""
         self.unsure: dict[int, tuple[int, Tensor]] = {}
         """What an earlier life may have handed in before it was killed, by fragment, and the version of that round."""
-        self._proposed: dict[int, Tensor] = {}
-        """By fragment: the proposal of the current round."""
+        self._proposed: dict[int, tuple[Tensor, Tensor]] = {}
+        """By fragment: the outer gradient of the current round, and what was sent for it."""
 
     @property
     def is_alone(self) -> bool:
@@ -120,8 +120,10 @@ class Holder:
 
     def propose(self, fragment: int) -> Tensor:
         """Return this peer's contribution to a round. Raises NonFiniteError."""
-        self._proposed[fragment] = self.outer.propose(self.learner.flat, fragment)
-        return self._proposed[fragment]
+        gradient = self.difference(fragment)
+        proposal = self.outer.propose(fragment, gradient)
+        self._proposed[fragment] = gradient, proposal
+        return proposal
 
     def apply(
         self,
@@ -134,18 +136,18 @@ class Holder:
         rates: OuterRates | None = None,
     ) -> None:
         """Do the outer step of a fragment. Raises NonFiniteError; then nothing has changed."""
-        proposal, local, since = self._proposed.pop(fragment, None), self.learner.flat, None
-        if overlapped and self.spec.recipe and proposal is not None:
-            since = self.difference(fragment).sub_(proposal)
+        gradient, proposal = self._proposed.pop(fragment, (None, None))
+        local, since = self.learner.flat, None
+        if overlapped and self.spec.recipe and gradient is not None:
+            # Steps during the round count in the next one (CO2, arXiv:2401.16265).
+            since = self.difference(fragment).sub_(gradient)
         self.outer.step(fragment, mean, last=last, rates=rates)
         if proposal is not None:
             self.outer.settle(fragment, proposal)
         self.histories[fragment] = history
         kept = self.spec.kept_share(overlapped=overlapped)
         self.outer.mix_into(local, fragment, kept=kept)
-        if (
-            since is not None
-        ):  # steps during the round count in the next one (CO2, arXiv:2401.16265)
+        if since is not None:
             self.fragments.scatter(
                 self.fragments.read(local, fragment) - since.to(local), fragment, local
             )
@@ -159,7 +161,9 @@ class Holder:
         counted: Tensor | None = None,
     ) -> None:
         """Take a member's outer state of a fragment. Raises NonFiniteError; then nothing has changed."""
-        self.outer.adopt(fragment, state, self.learner.flat, counted=counted)
+        gradient, proposal = self._proposed.get(fragment, (None, None))
+        sent = gradient if counted is proposal else counted
+        self.outer.adopt(fragment, state, self.learner.flat, counted=sent)
         self._proposed.pop(fragment, None)
         if counted is not None:
             self.outer.settle(fragment, counted)
@@ -306,10 +310,7 @@ def _plan_tensor(plan: Plan | None) -> Tensor:
 def _plan_untrusted(version: int, tensor: Tensor) -> Plan | None:
     padded = bytes(tensor.tolist())
     raw = padded[2 : 2 + int.from_bytes(padded[:2], "big")]
-    plan = from_bytes_untrusted(Plan, raw) if version else None
-    if plan and not plan.shares:
-        raise RemoteProtocolError("a fetched plan has no members")
-    return plan
+    return from_bytes_untrusted(Plan, raw) if version else None
 
 
 def _cut_names(joined: bytes) -> Iterator[bytes]:

@@ -35,12 +35,12 @@ class OuterMethod(ABC):
         """Return the shared state itself, (n,) each. It is checkpointed and sent to joining peers."""
         return {"parameters": self.parameters}
 
-    def propose(self, local: Tensor, fragment: int) -> Tensor:
-        """Return this peer's contribution to a round, (size,). Raises NonFiniteError.
+    def propose(self, fragment: int, gradient: Tensor) -> Tensor:
+        """Return what to send for an outer gradient (size,), which must not be modified.
 
         The round may fail, so state such as error feedback must not change before `settle`.
         """
-        return self.difference(local, fragment)
+        return gradient
 
     def settle(self, fragment: int, proposal: Tensor) -> None:  # noqa: B027 - optional
         """Called once a proposal is known to be part of the shared state."""

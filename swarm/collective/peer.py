@@ -57,6 +57,8 @@ from murmura.protocols.collective.messages import (
     decode_message_untrusted,
     encode_message,
 )
+from murmura.protocols.collective.planner import check_plan_untrusted
+from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import (
     Blame,
     Left,
@@ -443,8 +445,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 history = history_untrusted(state.version, state.tensors)
                 if history.version > self._context.run.training.steps + LAST_ROUNDS_MAX:
                     raise RemoteProtocolError("an outer state of a step that the run has not")
-                if history.plan and history.plan.version > self._context.run.training.steps:
-                    raise RemoteProtocolError("a plan that ends after the run")
+                if history.plan:
+                    check_plan_untrusted(
+                        budget_of(self._context.run), history.plan, history.version
+                    )
         except (FetchError, RemoteProtocolError) as error:
             log.warning("outer state not fetched: peer=%s reason=%s", peer, error)
             self._driver.feed(StateFailed(trio.current_time(), fragment, peer))

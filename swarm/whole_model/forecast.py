@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run import ByteTransformerSpec, HuggingFaceSpec, RunSpec, SgdSpec
 from murmura.swarm.mode_info import Forecast
 
 _VECTORS: Final = 8
@@ -25,7 +25,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     count, trained = _numbers(run), trained_numbers(run)
     if not count:
         return ()
-    vectors = _VECTORS + (2 if isinstance(run.optimizer, AdamWSpec) else 1)
+    vectors = _VECTORS + (1 if isinstance(run.optimizer, SgdSpec) else 2)
     frozen = count if trained < count else 0
     size = DTYPE_BYTES[getattr(run.model, "dtype", "float32")]
     return (Forecast("the whole model", count, (vectors * trained + frozen) * size),)

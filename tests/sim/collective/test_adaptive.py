@@ -115,6 +115,34 @@ def test_a_lone_peer_resumes_in_the_middle_of_a_round():
     assert trained(world) == list(range(8 * step, SAMPLES))
 
 
+def test_nobody_waits_for_a_peer_that_left_and_it_can_return_at_once():
+    world = started(2)
+    world.run(100)
+    staying, leaving = world.nodes.values()
+    leaving.step_s = 20.0
+    while staying.core.fragments[0].round != "averaging":
+        world.run(world.now_s + 0.1)
+    world.drain(1)
+    world.run(world.now_s + 2)
+    assert len(staying.core.plan.shares) == 1
+    world.run(world.now_s + 10)
+    returned = world.add(1, exchange_s=0.2)
+    world.run(world.now_s + 30)
+    assert returned.positions
+
+
+def test_work_that_was_rolled_back_is_made_up():
+    world = started(1)
+    world.run(100.5)
+    (node,) = world.nodes.values()
+    node.not_finite = True
+    while not node.core.rollbacks:
+        world.run(world.now_s + 0.5)
+    node.not_finite = False
+    finish(world)
+    assert len(node.positions) > node.core.plan.done == SAMPLES
+
+
 def drawn(seed):
     rng = random.Random(seed)
     spec = CollectiveSpec(recipe=rng.choice(("pretraining", "fine-tuning")))

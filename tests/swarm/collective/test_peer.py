@@ -71,8 +71,9 @@ class Faulty(Averager):
         *,
         common: bytes = b"",
         spare: Any = None,
+        note: bytes = b"",
     ) -> Averaged:
-        done = await super().average(key, version, vector, weight, common=common)
+        done = await super().average(key, version, vector, weight, common=common, note=note)
         if self.aborts(version):
             raise RoundAbortedError("a test wants it so", newest=version, begun=True)
         return dataclasses.replace(done, mean=self.change(done.mean))

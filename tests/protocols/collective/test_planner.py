@@ -1,0 +1,105 @@
+"""The planner is total: any plan and reports that pass validation give a plan that does, too."""
+
+import math
+import random
+from dataclasses import replace
+
+import pytest
+
+from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.collective.plan import (
+    PLAN_BYTES,
+    SECONDS_MAX,
+    STRETCH_MAX,
+    Plan,
+    Report,
+    Share,
+    Standby,
+    from_bytes_untrusted,
+    member_name,
+    to_bytes,
+)
+from murmura.protocols.collective.planner import check_plan_untrusted, first_plan, next_plan
+from murmura.protocols.collective.recipe import RECIPES, Budget
+from murmura.protocols.errors import RemoteProtocolError
+
+NAMES = [member_name(bytes([n])) for n in range(2 * MEMBERS_MAX)]
+
+
+def counts(rng, *keys):
+    return {key: rng.choice((0, 1, 1 << 56, rng.getrandbits(rng.randint(1, 56)))) for key in keys}
+
+
+def times(rng, *keys):
+    return {
+        key: rng.choice((0.0, 5e-324, SECONDS_MAX, 10 ** rng.uniform(-9, 6), rng.random()))
+        for key in keys
+    }
+
+
+def random_plan(rng, budget, names):
+    shares = (
+        Share(
+            name=name,
+            batch=1,
+            **counts(rng, "target", "start", "count", "backlog"),
+            **times(rng, "sample_s"),
+        )
+        for name in names[rng.randint(0, 1) :]
+    )
+    return Plan(
+        version=rng.randint(1, budget.steps),
+        done=rng.randint(0, budget.samples),
+        shares=tuple(shares),
+        standby=tuple(Standby(name, budget.steps) for name in NAMES[MEMBERS_MAX:]),
+        stretch=rng.randint(1, STRETCH_MAX),
+        **counts(rng, "cursor"),
+    )
+
+
+def random_report(rng):
+    return Report(
+        joining=rng.random() < 0.5,
+        **counts(rng, "samples", "backlog"),
+        **times(rng, "sample_s", "overhead_s", "link_s", "best_link_s"),
+    )
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(60), pytest.param(range(60, 1000), marks=pytest.mark.slow)]
+)
+def test_any_reports_give_a_valid_plan_in_any_order(seeds):
+    for seed in seeds:
+        rng = random.Random(seed)
+        steps, batch = (rng.choice((1, 8, 1000, 1 << 24)) for _ in range(2))
+        budget = Budget(steps, batch, rng.choice(list(RECIPES.values())))
+        names = NAMES[: rng.choice((1, 2, 2, 3, 5, 8, MEMBERS_MAX))]
+        plan = random_plan(rng, budget, names)
+        for _ in range(3):
+            before, version = plan, plan.version + rng.randint(0, 2)
+            reports = {name: random_report(rng) for name in names}
+            rates, plan = next_plan(budget, before, version, reports)
+            assert (rates, plan) == next_plan(
+                budget, before, version, dict(reversed(reports.items()))
+            ), seed
+            assert math.isfinite(rates.rate + rates.momentum), seed
+            raw = to_bytes(plan)
+            assert len(raw) + 2 <= PLAN_BYTES, seed
+            assert from_bytes_untrusted(Plan, raw) == plan, seed
+            check_plan_untrusted(budget, plan, version)
+
+
+@pytest.mark.parametrize("seconds", [math.nan, math.inf, -1.0])
+def test_a_report_with_an_impossible_time_is_refused(seconds):
+    with pytest.raises(RemoteProtocolError):
+        from_bytes_untrusted(Report, to_bytes(Report(sample_s=seconds)))
+
+
+@pytest.mark.parametrize(
+    "change", [{"version": 1}, {"version": 101}, {"done": 800}, {"shares": ()}]
+)
+def test_a_plan_that_does_not_fit_the_run_is_refused(change):
+    budget = Budget(100, 8, RECIPES["pretraining"])
+    _, plan = next_plan(budget, first_plan(budget), 1, {NAMES[0]: Report()})
+    with pytest.raises(RemoteProtocolError):
+        check_plan_untrusted(budget, replace(plan, **change), 1)

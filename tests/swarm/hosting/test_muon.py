@@ -1,0 +1,80 @@
+"""Muon and the warmup-stable-decay schedule."""
+
+import copy
+
+import pytest
+import torch
+from torch import nn
+
+from murmura.protocols.run.optimizer import MuonSpec
+from murmura.swarm.hosting import muon
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.schedule import learning_rate
+
+SPEC = MuonSpec(kind="muon")
+
+
+def model():
+    torch.manual_seed(0)
+    shapes = {"up": (8, 24), "down": (24, 8), "head": (8, 5)}
+    linear = {name: nn.Linear(*shape, bias=False) for name, shape in shapes.items()}
+    return nn.ModuleDict({"embedding": nn.Embedding(5, 8), **linear})
+
+
+def test_orthogonalization_keeps_the_singular_vectors_and_evens_out_the_values():
+    torch.manual_seed(0)
+    u, _, vh = torch.linalg.svd(torch.randn(3, 8, 24), full_matrices=False)
+    found = u.mT @ muon.orthogonalize(u * torch.logspace(2, 0.5, 8) @ vh) @ vh.mT
+    values = found.diagonal(dim1=1, dim2=2)
+    torch.testing.assert_close(found, values.diag_embed(), rtol=0, atol=1e-3)
+    assert (values - 1).abs().max() < 0.35
+    assert not muon.orthogonalize(torch.zeros(1, 2, 3)).any()
+
+
+def torchs_iteration(matrices):
+    x = matrices / torch.linalg.matrix_norm(matrices, keepdim=True)
+    for _ in range(5):
+        gram = x @ x.mT
+        x = 3.4445 * x + (-4.775 * gram + 2.0315 * gram @ gram) @ x
+    return x
+
+
+def test_with_the_same_polynomial_it_matches_torchs_muon_and_adam(monkeypatch):
+    monkeypatch.setattr(muon, "orthogonalize", torchs_iteration)
+    theirs = model()
+    ours = HostedModule(copy.deepcopy(theirs), SPEC)
+    adam = {"betas": (SPEC.momentum, SPEC.beta2), "eps": SPEC.eps}
+    hidden = [theirs.up.weight, theirs.down.weight]
+    optimizers = (
+        torch.optim.Muon(hidden, lr=0.1, momentum=SPEC.momentum, weight_decay=SPEC.weight_decay),
+        torch.optim.Adam([theirs.embedding.weight], lr=0.1 * SPEC.embedding_scale, **adam),
+        torch.optim.Adam([theirs.head.weight], lr=0.1 * SPEC.head_scale, **adam),
+    )
+    for _ in range(3):
+        gradient = torch.randn_like(ours.flat)
+        for name, view in ours.layout.views(gradient).items():
+            theirs.get_parameter(name).grad = view.clone()
+        ours.apply(gradient, rate=0.1)
+        for optimizer in optimizers:
+            optimizer.step()
+    for name, view in ours.layout.views(ours.flat).items():
+        atol = 5e-3 if name.startswith(("up", "down")) else 1e-5  # torch iterates in bfloat16
+        torch.testing.assert_close(view, theirs.get_parameter(name), rtol=0, atol=atol)
+
+
+def test_a_snapshot_resumes_exactly():
+    first, second = HostedModule(model(), SPEC), HostedModule(model(), SPEC)
+    first.apply(torch.randn_like(first.flat), rate=0.1)
+    second.load(first.snapshot())
+    gradient = torch.randn_like(first.flat)
+    for hosted in (first, second):
+        hosted.apply(gradient.clone(), rate=0.1)
+    assert torch.equal(first.flat, second.flat)
+
+
+def test_wsd_warms_up_holds_and_decays_linearly():
+    spec = MuonSpec(
+        kind="muon", lr=1.0, lr_min=0.2, warmup_steps=10, schedule="wsd", decay_share=0.5
+    )
+    rates = [learning_rate(spec, step=step, steps=110) for step in (0, 9.5, 60, 85, 110, 200)]
+    assert rates == pytest.approx([0.1, 1.0, 1.0, 0.6, 0.2, 0.2])
