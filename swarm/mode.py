@@ -152,6 +152,10 @@ class Progress:
     """Of training, lately."""
     held_out_loss: float | None = None
     samples_per_second: float | None = None
+    steps_per_second: float | None = None
+    """Of the run, if the mode measures it; otherwise the time left is estimated from `step`."""
+    speedup: float | None = None
+    """The run's throughput over this machine's alone: recently, or overall once it has finished."""
     peers: int = 0
     """That take part, as far as this node knows, itself included."""
     waiting_for: str | None = None

@@ -67,6 +67,31 @@ class StepLoad:
     """What the line has no time for is not sent; else the step lasts until it is."""
 
 
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """A step on n samples takes `overhead_s + n * sample_s`."""
+
+    sample_s: float
+    overhead_s: float
+    upload_bytes_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scaling:
+    """What equal machines make of a run whose work they share."""
+
+    nodes: int
+    active_nodes: int
+    """The others are on standby."""
+    samples_per_second: float
+    seconds: float
+    speedup: float
+    """Over one machine, to the same loss. It is lower than the gain in throughput."""
+    local_batch: int
+    round_seconds: float
+    sent_bytes_per_second: float
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Metric:
     """One figure of a mode's section of the status, as Prometheus reads it: `murmura_<mode>_<name>`."""
@@ -126,6 +151,9 @@ class ModeInfo:
     """What each part that a node may hold will take; () where nobody can tell without building it."""
     load: Callable[[RunSpec, int], StepLoad] | None = None
     """What a step asks of so many nodes: `murmura plan` compares modes by it, and `measure` then names a sample's whole way."""
+    shares_work: Callable[[RunSpec], bool] = lambda run: False
+    """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""
+    scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
     """With how many nodes training begins."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()

@@ -59,6 +59,8 @@ class Pace:
         began_s, first = seen[0]
         if step >= progress.steps:
             return 0.0
+        if progress.steps_per_second:
+            return (progress.steps - step) / progress.steps_per_second
         if step == first or at_s - began_s < POINT_EVERY_S:
             return None
         return (progress.steps - step) * (at_s - began_s) / (step - first)

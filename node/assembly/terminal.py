@@ -38,6 +38,8 @@ def _facts(progress: Progress, left_s: float | None) -> Iterator[str]:
         yield f"{progress.samples_per_second:.3g} samples/s"
     others = max(0, progress.peers - 1)
     yield "alone" if not others else f"with {others} other{'s' if others > 1 else ''}"
+    if others and progress.speedup is not None:
+        yield f"{progress.speedup:.1f}x this machine alone"
     if progress.problems:
         yield shown(progress.problems[0])
     elif progress.waiting_for:
@@ -62,8 +64,11 @@ def end_lines(
     file = "".join(c if c.isalnum() or c in "-_" else "-" for c in name).strip("-") or "model"
     work = "" if cpu_s is None else f", {duration(cpu_s)} of one core"
     warnings = "".join(f"warning: {shown(warning)}\n" for warning in progress.warnings)
+    gain = ""
+    if progress.speedup is not None:
+        gain = f"throughput: {progress.speedup:.1f}x this machine alone, while it took part\n"
     return (
-        f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n"
+        f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n{gain}"
         f"the model: murmura export {file}{suffix}, then murmura generate {file}{suffix}\n"
         f"{warnings}this node keeps serving the model to its peers until you press Ctrl-C"
     )

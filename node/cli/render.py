@@ -39,6 +39,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     yield f"training   {_training(report, section)}"
     if (good := _loss(section)) is not None:
         yield f"loss       {good}"
+    if speed := _speed(section):
+        yield f"speed      {speed}"
     if (sample := section.get("sample")) is not None:
         yield f"writes     {sample['prompt']} | {sample['text']} (step {sample['step']:,})"
     for warning in section.get("warnings", ()):
@@ -128,6 +130,18 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
     else:
         how = "yes" if left_s is None else f"yes, {duration(left_s)} left"
     return how if step is None else f"{how}; step {step:,}" + (f" of {steps:,}" if steps else "")
+
+
+def _speed(section: Mapping[str, Any]) -> str | None:
+    found = []
+    if (speedup := section.get("speedup")) is not None:
+        found.append(f"{speedup:.1f}x this machine alone")
+    if section.get("local_batch"):
+        found.append(
+            f"local batch {section['local_batch']},"
+            f" {section['local_steps']:,}-step rounds of {section['round_seconds']:.1f} s"
+        )
+    return "; ".join(found) or None
 
 
 def _loss(section: Mapping[str, Any]) -> str | None:

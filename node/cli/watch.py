@@ -162,6 +162,11 @@ def _figures(report: Mapping[str, Any], section: Mapping[str, Any]) -> Columns:
         ("left", _left(report)),
         ("role", str(section.get("role") or "-")),
     ]
+    if (speedup := section.get("speedup")) is not None:
+        facts.append(("speedup", f"{speedup:.1f}x"))
+    if section.get("local_batch"):
+        facts.append(("local batch", _figure(section["local_batch"])))
+        facts.append(("round", f"{section['round_seconds']:.1f} s"))
     if (best := section.get("best_held_out_loss")) is not None:
         facts.append(("initial loss", _figure(section["initial_held_out_loss"])))
         facts.append(("best loss", f"{_figure(best)} at {section['best_step']:,}"))

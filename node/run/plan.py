@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.node.modes import MODES, info_of
 from murmura.node.run.forecast import PROGRAM_BYTES
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
-from murmura.swarm.mode_info import StepLoad
+from murmura.swarm.mode_info import Machine, Scaling, StepLoad
 
 _MICROBATCHES_MAX: Final = 16
 _ABOUT: Final = 0.9
@@ -80,6 +80,45 @@ def plan(
         memory_bytes=PROGRAM_BYTES + largest if largest else 0,
         sent_bytes_per_day=sent / step_s * _DAY_S,
     )
+
+
+def fit_machine(
+    small: tuple[int, float], full: tuple[int, float], upload_bytes_s: float
+) -> Machine:
+    """Fit the cost of a step to two pairs of batch size and samples per second.
+
+    The result is exact for the `full` batch. Noise cannot make either term negative.
+    """
+    (few, few_s), (batch, step_s) = ((size, size / rate) for size, rate in (small, full))
+    mean_s = step_s / batch
+    slope_s = (step_s - few_s) / (batch - few) if batch > few else mean_s
+    sample_s = min(mean_s, max(mean_s / 100, slope_s))
+    return Machine(sample_s, batch * (mean_s - sample_s), upload_bytes_s)
+
+
+def scaling_curve(run: RunSpec, nodes: int, machine: Machine) -> tuple[Scaling, ...]:
+    """Forecast a run with shared work for 1, 2, 4, ... `nodes` machines."""
+    forecast = info_of(run.mode).scaling
+    assert forecast is not None
+    counts = sorted({nodes, *(1 << power for power in range(nodes.bit_length()))})
+    return tuple(forecast(run, count, machine) for count in counts)
+
+
+def with_scaling(fixed: Plan, row: Scaling, *, alone: float) -> Plan:
+    """Replace the figures that assume fixed batches and rounds."""
+    return replace(
+        fixed,
+        samples_per_second=row.samples_per_second,
+        times_one_machine=row.samples_per_second / alone,
+        seconds=row.seconds,
+        sent_bytes_per_day=row.sent_bytes_per_second * _DAY_S,
+    )
+
+
+def useful_nodes(curve: Sequence[Scaling]) -> int:
+    """Return the fewest machines that are about as fast as any number on the curve."""
+    best = max(row.speedup for row in curve)
+    return min(row.nodes for row in curve if row.speedup >= _ABOUT * best)
 
 
 def recommended(plans: Sequence[Plan]) -> Plan | None:

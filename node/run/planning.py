@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.limits import cap_library_threads
 from murmura.node.modes import info_of
 from murmura.node.run.bench import measure_mode
-from murmura.node.run.plan import Plan, in_other_modes, plan
+from murmura.node.run.plan import (
+    Plan,
+    fit_machine,
+    in_other_modes,
+    plan,
+    scaling_curve,
+    useful_nodes,
+    with_scaling,
+)
 from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import Scaling
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +32,10 @@ class Planned:
     """The run's own mode first."""
     impossible: tuple[str, ...]
     """Why other modes cannot train it, or not with so many machines."""
+    scaling: tuple[Scaling, ...] = ()
+    """For 1, 2, 4, ... machines, if they share the run's work."""
+    useful_nodes: int | None = None
+    """More machines than this gain little, as far as `scaling` goes."""
 
 
 def plans(
@@ -52,4 +65,19 @@ def plans(
             continue
         parts = rates[other.mode]
         planned.append(plan(other, nodes, parts, alone=alone, upload_bytes_s=upload_bytes_s))
-    return Planned(alone, tuple(planned), tuple(impossible))
+    if not info_of(run.mode).shares_work(run):
+        return Planned(alone, tuple(planned), tuple(impossible))
+    small = _measure_small_batch(run, config, seconds / 4)
+    machine = fit_machine(small, (run.training.batch, rates[run.mode][0]), upload_bytes_s)
+    curve = scaling_curve(run, nodes, machine)
+    planned = [
+        with_scaling(p, curve[-1], alone=alone) if p.mode == run.mode else p for p in planned
+    ]
+    return Planned(alone, tuple(planned), tuple(impossible), curve, useful_nodes(curve))
+
+
+def _measure_small_batch(run: RunSpec, config: NodeConfig, seconds: float) -> tuple[int, float]:
+    """Return the local batch of one of four machines, and the samples per second with it."""
+    training = replace(run.training, batch=max(1, run.training.batch // 4))
+    (measured,) = measure_mode(replace(run, training=training), config, seconds)
+    return training.batch, measured.value

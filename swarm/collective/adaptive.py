@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections import deque
-from typing import Any, Final
+from dataclasses import replace
+from typing import Any
 
 import trio
 
 from murmura.protocols.collective.adaptive import AdaptiveCollective
-from murmura.protocols.collective.events import CollectiveEvent, StateAdopted, TimedStep, TrainStep
+from murmura.protocols.collective.events import (
+    CollectiveEvent,
+    MeanApplied,
+    StateAdopted,
+    TimedStep,
+    TrainStep,
+)
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
 from murmura.swarm.collective.info import OUTER
 from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.collective.throughput import Throughput
 from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
-
-_RECENT_ROUNDS: Final = 16
+from murmura.swarm.mode import Progress
 
 
 class AdaptivePeer(CollectivePeer):
@@ -25,11 +31,10 @@ class AdaptivePeer(CollectivePeer):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self.samples_trained = 0
         self._unevaluated = 0
         """Samples trained since the last evaluation."""
-        self._done: deque[tuple[float, int]] = deque(maxlen=_RECENT_ROUNDS)
-        """When the run had finished how many samples."""
+        self._throughput = Throughput(self.core.budget.batch)
+        self._was_shared = False
 
     def _new_core(self, **options: Any) -> AdaptiveCollective:
         run, spec = self._context.run, self._holder.spec
@@ -37,31 +42,65 @@ class AdaptivePeer(CollectivePeer):
             self._context.me, spec, budget_of(run), first_step=run.first_step, **options
         )
 
-    @property
-    def run_samples_per_second(self) -> float | None:
-        """The whole run's throughput over the recent rounds."""
-        if len(self._done) < 2:
-            return None
-        (first_s, first), (last_s, last) = self._done[0], self._done[-1]
-        return (last - first) / (last_s - first_s) if last > first and last_s > first_s else None
+    def annotate(self, progress: Progress) -> Progress:
+        """Add what only a run with shared work knows."""
+        core, recent = self.core, self._throughput.recent
+        overall = self._speedup(self._throughput.overall, shared=self._was_shared)
+        progress = replace(
+            progress,
+            steps_per_second=recent / core.budget.batch if recent else None,
+            speedup=overall if core.finished else self._speedup(recent, shared=self._is_shared),
+        )
+        if until := core.standby_until:
+            what = "the final model" if until >= core.budget.steps else f"step {until:,}"
+            return replace(
+                progress,
+                role="standby",
+                step=min(core.run_step, core.budget.steps - 1),
+                samples_per_second=None,
+                resting=True,
+                waiting_for=f"{what} (on standby: averaging with this machine costs more time than it saves)",
+            )
+        if core.is_outside and not progress.waiting_for:
+            return replace(progress, resting=True, waiting_for="a share of the next round")
+        return progress
+
+    def detail(self) -> dict[str, Any]:
+        core, plan = self.core, self.core.plan
+        share = None if core.finished else core.share
+        return {
+            "run_samples": core.budget.samples,
+            "run_samples_done": plan.done,
+            "run_samples_per_second": self._throughput.recent,
+            "alone_samples_per_second": self._throughput.alone(core.workload.cost),
+            "local_batch": share.batch if share else None,
+            "local_steps": -(-share.target // share.batch) if share else None,
+            "round_seconds": round(plan.round_s, 3) if share else None,
+            "standby_until_step": core.standby_until or None,
+        }
 
     @property
-    def alone_samples_per_second(self) -> float | None:
-        """What this machine would train by itself, estimated from its measured steps."""
-        batch = self.core.budget.batch
-        step_s = self.core.workload.cost.step_s(batch)
-        return batch / step_s if step_s else None
+    def _is_shared(self) -> bool:
+        return len(self.core.plan.shares) > 1 or self.core.is_outside
+
+    def _speedup(self, rate: float | None, *, shared: bool) -> float | None:
+        alone = self._throughput.alone(self.core.workload.cost)
+        if not (rate and alone):
+            return None
+        return round(rate / alone, 2) if shared else 1.0
 
     def _dispatch(self, event: CollectiveEvent) -> None:
         if isinstance(event, StateAdopted) and event.finite:
             self._averager.core.rewind(f"{OUTER}/0")
-            self._done.clear()
+            self._throughput.jumped()
         super()._dispatch(event)
         if not isinstance(event, Trained):
             self._averager.expect(self.core.gathering)
-        done = self.core.plan.done
-        if self.core.plan.shares and (not self._done or self._done[-1][1] != done):
-            self._done.append((event.now_s, done))
+        core, plan = self.core, self.core.plan
+        if isinstance(event, MeanApplied) or core.standby_until:
+            done = core.run_step * core.budget.batch if core.standby_until else plan.done
+            self._throughput.advanced(event.now_s, done, len(plan.shares))
+            self._was_shared |= self._is_shared
 
     async def _train(self, wanted: TrainStep) -> None:
         work, holder = wanted.work, self._holder
@@ -70,8 +109,8 @@ class AdaptivePeer(CollectivePeer):
         trained: TrainedBatch = await self._run_batch(lambda: holder.train_work(wanted.step, work))
         step_s, samples = time.perf_counter() - started_s, len(work.positions)
         holder.training_seconds += step_s
-        self.samples_trained += samples
-        self._hooks.trained(trained)
+        self._throughput.stepped(samples, step_s)
+        self._hooks.trained(replace(trained, samples=samples))
         if trained.finite:
             await self._hooks.stepped()
         if evaluation := await self._evaluate_if_due(samples):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.load import load
+from murmura.swarm.collective.load import load, scaling
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
@@ -51,6 +51,8 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     forecast=forecast,
     load=load,
+    shares_work=lambda run: bool(run.settings(CollectiveSpec).recipe),
+    scaling=scaling,
     nodes_to_start=lambda run: run.settings(CollectiveSpec).peers_to_start,
     checkpoint_parts=lambda run: (OUTER,),
     is_whole=lambda part, note: part == OWN and own_note(note).alone,

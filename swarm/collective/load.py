@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.planner import STANDBY_GAIN
+from murmura.protocols.collective.recipe import Cost, best_setup
+from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import StepLoad
+from murmura.swarm.mode_info import Machine, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _BYTES_PER_NUMBER: Final = {
@@ -38,3 +40,24 @@ def load(run: RunSpec, nodes: int) -> StepLoad:
         return StepLoad(samples=samples, sent_bytes=sent)
     gathers_s = spec.gather_floor_s * spec.fragments / spec.local_steps
     return StepLoad(samples=samples, waited_bytes=sent, waited_s=gathers_s)
+
+
+def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
+    """Forecast a run that has a recipe, with the setup that its members would choose."""
+    budget, cost = budget_of(run), Cost(machine.sample_s, machine.overhead_s)
+    active = min(nodes, run.settings(CollectiveSpec).group_max)
+    alone = best_setup(budget, (cost,), 0.0)
+    setup = best_setup(budget, (cost,) * active, link_seconds(run, active, machine.upload_bytes_s))
+    if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
+        active, setup = 1, alone
+    rate = sum(setup.targets) / setup.round_s
+    return Scaling(
+        nodes=nodes,
+        active_nodes=active,
+        samples_per_second=rate,
+        seconds=(budget.steps - run.first_step) * budget.batch / rate,
+        speedup=setup.useful_samples_per_s / alone.useful_samples_per_s,
+        local_batch=setup.batches[0],
+        round_seconds=setup.round_s,
+        sent_bytes_per_second=round_bytes(run, active) / setup.round_s,
+    )

@@ -42,7 +42,7 @@ from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.verification.verifier import Verifier
 from murmura.swarm.whole_model.mode import WholeModelMode
 from murmura.swarm.whole_model.own_model import OwnModel
-from murmura.swarm.whole_model.own_note import OwnNote
+from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)
 
@@ -236,7 +236,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     def _trained(self, trained: TrainedBatch) -> None:
         self._steps_trained += trained.finite
-        self._pace.trained(trio.current_time(), trained.loss if trained.finite else None)
+        loss = trained.loss if trained.finite else None
+        self._pace.trained(trio.current_time(), loss, trained.samples)
 
     @property
     def _step(self) -> int | None:
@@ -246,12 +247,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         progress, peer = super().progress(), self._peer
         if peer is None:
             return progress
-        return dataclasses.replace(
+        progress = dataclasses.replace(
             progress,
             in_run=peer.core.ready,
             resting=peer.core.waits_for_peers > 0,
             problems=(*progress.problems, *self._missed()),
         )
+        return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
 
     def _missed(self) -> Iterator[str]:
         """Say it when nothing has been averaged for some rounds."""
@@ -281,7 +283,10 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         exchanged = peer.bytes_exchanged
         if isinstance(holder, VerifiedHolder):
             status["work_used"] = holder.is_used(self._context.me)
+        if isinstance(peer, AdaptivePeer):
+            status |= peer.detail()
         return status | {
+            "samples_trained": self._pace.samples_trained,
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),
@@ -319,7 +324,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return ()  # it has been rolled back to the outer parameters
         # Whoever has left in good order has nothing in a round.
         note = OwnNote(base=holder.base, alone=holder.is_alone, settled=self._left.is_set())
-        return (dataclasses.replace(self._own.part(holder.learner, note), needs=(OUTER,)),)
+
+        def matches(stored: bytes) -> bool:
+            """The model has the same version before and after an average."""
+            return own_note(stored).base == note.base
+
+        part = self._own.part(holder.learner, note)
+        return (dataclasses.replace(part, needs=(OUTER,), matches=matches),)
 
     def _outer_part(self) -> Sequence[Part]:
         holder = self._model

@@ -35,6 +35,8 @@ class TrainedBatch:
     """Whether the loss and the gradient were; the model was left alone otherwise."""
     gradient_s: float = field(default=0.0, compare=False)
     """The time of its forward and backward passes; 0 if unknown."""
+    samples: int | None = None
+    """Its size, if that may differ from the run's batch size."""
 
 
 class Learner:

@@ -14,17 +14,21 @@ class Pace:
     """Over the last batches of a peer that trains by itself. Knows no clock.
 
     Args:
-      batch: samples in each.
+      batch: their usual size.
     """
 
     def __init__(self, batch: int) -> None:
         self._batch = batch
         self._losses: deque[float] = deque(maxlen=_LATELY)
         self._times_s: deque[float] = deque(maxlen=_LATELY)
+        self._sizes: deque[int] = deque(maxlen=_LATELY)
+        self.samples_trained = 0
 
-    def trained(self, now_s: float, loss: float | None) -> None:
+    def trained(self, now_s: float, loss: float | None, samples: int | None = None) -> None:
         """A batch is trained; None: its loss says nothing."""
+        self._sizes.append(samples or self._batch)
         if loss is not None:
+            self.samples_trained += self._sizes[-1]
             self._losses.append(loss)
         self._times_s.append(now_s)
 
@@ -39,4 +43,4 @@ class Pace:
         times_s = self._times_s
         if len(times_s) < 2 or times_s[-1] == times_s[0]:
             return None
-        return round(self._batch * (len(times_s) - 1) / (times_s[-1] - times_s[0]), 1)
+        return round((sum(self._sizes) - self._sizes[0]) / (times_s[-1] - times_s[0]), 1)

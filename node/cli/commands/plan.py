@@ -107,14 +107,17 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
     """Write a table, and what follows from it."""
     yield f"this machine alone, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s"
     yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
-    yield f"{'':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'memory':>11}{'upload/day':>13}"
+    yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'total time':>16}{'memory':>11}{'upload/day':>13}"
     for row in planned.plans:
         memory = f"{row.memory_bytes / 2**20:,.0f} MB" if row.memory_bytes else "?"
         yield (
-            f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>11.1f}"
+            f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x"
             f"{duration(row.seconds):>16}{memory:>11}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
     yield from planned.impossible
+    if planned.scaling:
+        yield from _scaling_lines(planned)
+        return
     if not planned.plans:
         return
     best = recommended(planned.plans)
@@ -126,3 +129,21 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
     )
     if slower := [row.mode for row in planned.plans if row.times_one_machine <= 1]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."
+
+
+def _scaling_lines(planned: Planned) -> Iterator[str]:
+    yield ""
+    yield "This run shares its work. Speedup compares the time to reach the same loss:"
+    yield f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}{'local batch':>13}"
+    for row in planned.scaling:
+        idle = row.nodes - row.active_nodes
+        yield (
+            f"{row.nodes:<12}{row.samples_per_second:>12,.1f}{row.speedup:>10.1f}x"
+            f"{duration(row.seconds):>16}{row.round_seconds:>9.1f} s{row.local_batch:>13}"
+        ) + (f"  ({idle} unused)" if idle else "")
+    if planned.useful_nodes == planned.scaling[-1].nodes:
+        yield "More machines may still help: try a larger --nodes."
+    elif planned.useful_nodes == 1:
+        yield "This run is too short to share over such links: one machine is about as fast."
+    else:
+        yield f"More than {planned.useful_nodes} machines stop helping; a longer run can use more."

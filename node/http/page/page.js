@@ -193,6 +193,10 @@ function showFigures(status, section) {
     ["peers in the run", figure(section.peers)], ["connected", figure(status.network.peers)],
     ["time left", status.run.seconds_left == null ? "–" : duration(status.run.seconds_left)],
   ];
+  if (section.speedup != null) rows.push(["throughput over this machine alone", `${section.speedup.toFixed(1)}×`]);
+  if (section.local_batch != null) {
+    rows.push(["local batch", figure(section.local_batch)], ["round length", `${section.round_seconds.toFixed(1)} s`]);
+  }
   if (section.best_held_out_loss != null) {
     rows.push(
       ["initial validation loss", figure(section.initial_held_out_loss)],

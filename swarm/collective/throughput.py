@@ -1,0 +1,68 @@
+"""How fast an adaptive run advances, compared with this machine alone. Knows no clock."""
+
+from __future__ import annotations
+
+import statistics
+from collections import deque
+from dataclasses import dataclass
+from typing import Final
+
+from murmura.protocols.collective.recipe import Cost
+
+_RECENT: Final = 16
+_STEPS_MIN: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class _Mark:
+    at_s: float
+    done: int
+    members: int
+
+
+class Throughput:
+    """Rates are in samples per second, and None until they have been measured.
+
+    Args:
+      batch: the run's global batch.
+    """
+
+    def __init__(self, batch: int) -> None:
+        self._batch = batch
+        self._marks: deque[_Mark] = deque(maxlen=_RECENT)
+        self._full_steps_s: deque[float] = deque(maxlen=_RECENT)
+        self._samples, self._seconds = 0, 0.0
+        self.recent: float | None = None
+        """Of the run, over the last rounds with the same number of members."""
+
+    def advanced(self, now_s: float, done: int, members: int) -> None:
+        """The run has trained `done` samples, and continues with this many members."""
+        if self._marks:
+            first, last = self._marks[0], self._marks[-1]
+            if done <= last.done or now_s <= last.at_s:
+                return
+            self._samples += done - last.done
+            self._seconds += now_s - last.at_s
+            self.recent = (done - first.done) / (now_s - first.at_s)
+            if members != last.members:
+                self._marks.clear()
+        self._marks.append(_Mark(now_s, done, members))
+
+    def jumped(self) -> None:
+        """A state was fetched, whose work took an unknown time."""
+        self._marks.clear()
+
+    def stepped(self, samples: int, seconds: float) -> None:
+        if samples == self._batch:
+            self._full_steps_s.append(seconds)
+
+    @property
+    def overall(self) -> float | None:
+        """Of the run, for as long as this node has taken part."""
+        return self._samples / self._seconds if self._seconds else None
+
+    def alone(self, cost: Cost) -> float | None:
+        """Of this machine. Extrapolating from small batches underrates it, so full ones come first."""
+        measured = len(self._full_steps_s) >= _STEPS_MIN
+        step_s = statistics.median(self._full_steps_s) if measured else cost.step_s(self._batch)
+        return self._batch / step_s if step_s else None

@@ -1,0 +1,268 @@
+"""The run file that `murmura new` writes, in whole nodes on the in-memory network."""
+
+import dataclasses
+import math
+from collections import defaultdict
+
+import pytest
+import torch
+import trio
+from safetensors.torch import load_file
+
+import murmura
+from murmura.node.assembly.status import build_status
+from murmura.node.assembly.terminal import end_lines, progress_line
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.cli.render import start_table, status_lines
+from murmura.node.run.file import read_run_file
+from murmura.protocols.collective import planner
+from murmura.protocols.collective.plan import Standby, to_bytes
+from murmura.protocols.collective.workload import Workload
+from murmura.swarm.collective import holder
+from murmura.swarm.collective.adaptive import AdaptivePeer
+from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.start import whole_starts
+from tests.node.test_collective import finished, play, until
+from tests.node.test_final_model import export, measured_loss, start
+from tests.swarm.corpus.runs import edited
+
+pytestmark = pytest.mark.trio
+
+BATCH, CONTEXT, STEPS = 4, 16, 24
+
+
+def write_run(folder, *, steps=STEPS, peers=1, tail="", **keys):
+    folder.mkdir(exist_ok=True)
+    (folder / "text.txt").write_text(" ".join(map(str, range(2000))))
+    text = run_file_for(str(folder / "text.txt"), context=CONTEXT, tokens=steps * BATCH * CONTEXT)
+    text = edited(text, layers=1, width=16, batch=BATCH, **keys)
+    (folder / "run.toml").write_text(f"{text}peers_to_start = {peers}\n{tail}")
+    run = read_run_file(folder / "run.toml")
+    assert run.training.steps == steps
+    return run
+
+
+class Steps:
+    """Records the samples of each peer, and fixes the times that plans are derived from."""
+
+    def __init__(self):
+        self.positions = defaultdict(list)
+        self.link_s = 0.01
+        self.pause_s = lambda step: 0.0
+
+    def all(self):
+        return sorted(position for own in self.positions.values() for position in own)
+
+
+@pytest.fixture(autouse=True)
+def steps(monkeypatch):
+    steps = Steps()
+    train, timed_step, timed_round = AdaptivePeer._train, Workload.timed_step, Workload.timed_round
+
+    async def recorded(peer, wanted):
+        steps.positions[peer._context.me] += wanted.work.positions
+        await trio.sleep(steps.pause_s(wanted.step))
+        await train(peer, wanted)
+
+    monkeypatch.setattr(AdaptivePeer, "_train", recorded)
+    monkeypatch.setattr(Workload, "timed_step", lambda w, n, *_: timed_step(w, n, 0.1 * n, 0.0))
+    monkeypatch.setattr(Workload, "timed_round", lambda w, _: timed_round(w, steps.link_s))
+    monkeypatch.setattr(planner, "STANDBY_GAIN", 10.0)  # these runs are too short to gain much
+    return steps
+
+
+def reached(step):
+    return lambda status: (status["step"] or 0) >= step
+
+
+async def start_pair(world):
+    node, first = await start(world, "one")
+    return first, (await start(world, "two", joins=node))[1]
+
+
+async def finish(world, *services):
+    """Return the final statuses, after checking that all nodes export the same model as `live`."""
+    statuses, models = [await until(service, finished) for service in services], set()
+    for service in services:
+        await service.export(world.folder / "live", {})
+        models.add((world.folder / "live").read_bytes())
+    assert len(models) == 1
+    assert not any(status["problems"] for status in statuses)
+    return statuses
+
+
+async def finish_alone(world):
+    await finish(world, (await start(world, "one"))[1])
+
+
+def test_two_peers_train_each_sample_once_and_export_one_model(tmp_path, steps):
+    write_run(tmp_path, peers=2)
+    steps.pause_s, statuses = lambda step: 0.1, []
+
+    async def script(world):
+        node, first = await start(world, "one")
+        _, second = await start(world, "two", joins=node)
+        status = await until(first, lambda status: status["speedup"])
+        report = build_status(node, now_unix_s=0.0) | {"services": {"collective": status}}
+        assert "x this machine alone; local batch" in "".join(status_lines(report))
+        assert "x this machine alone" in progress_line(first.progress(), None)
+        statuses.extend(await finish(world, first, second))
+        assert "x this machine alone" in end_lines(first.progress(), "run", 1.0, None)
+
+    play(tmp_path, script)
+    assert steps.all() == list(range(STEPS * BATCH))
+    assert sum(status["samples_trained"] for status in statuses) == STEPS * BATCH
+    assert all(status["samples_trained"] > STEPS for status in statuses)
+    for flags, key in (((), "held_out_loss"), (("--best",), "best_held_out_loss")):
+        assert export(tmp_path, *flags) == 0
+        assert measured_loss(tmp_path) == pytest.approx(statuses[0][key], abs=1e-4)
+
+
+@pytest.mark.slow
+def test_a_late_joiner_takes_a_share(tmp_path, steps):
+    write_run(tmp_path, steps=48)
+    steps.pause_s = lambda step: 0.5 if len(steps.positions) < 2 else 0.0
+
+    async def script(world):
+        node, first = await start(world, "one")
+        await until(first, reached(3))
+        _, second = await start(world, "two", joins=node)
+        assert all(status["samples_trained"] for status in await finish(world, first, second))
+
+    play(tmp_path, script)
+    assert steps.all() == list(range(48 * BATCH))
+
+
+@pytest.mark.parametrize(
+    ("length", "stop"),
+    [(12, 8), *(pytest.param(*c, marks=pytest.mark.slow) for c in ((12, 1), (12, 12), (200, 14)))],
+)
+def test_a_lone_node_resumes_as_if_uninterrupted(tmp_path, steps, length, stop):
+    for folder in (tmp_path, tmp_path / "whole"):
+        write_run(folder, steps=length)
+    play(tmp_path / "whole", finish_alone)
+    steps.positions.clear()
+
+    async def interrupted(world):
+        _, service = await start(world, "one")
+        await until(service, lambda _: len(steps.all()) >= stop * BATCH)
+        await service.drain(8.0)
+
+    steps.pause_s = lambda step: 1.0 if step == stop - 1 else 0.0
+    play(tmp_path, interrupted)
+    assert export(tmp_path, command=("checkpoints", "export")) == 0
+    assert murmura.load_model(tmp_path / "offline").step == stop
+    play(tmp_path, finish_alone)
+    assert steps.all() == list(range(length * BATCH))
+    torch.testing.assert_close(
+        load_file(tmp_path / "live"), load_file(tmp_path / "whole/live"), rtol=0, atol=0
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("graceful", [True, False], ids=["stopped", "killed"])
+def test_two_nodes_resume_together(tmp_path, steps, graceful):
+    write_run(tmp_path, steps=48, peers=2)
+    steps.pause_s = lambda step: 0.2
+
+    async def interrupted(world):
+        services = await start_pair(world)
+        await until(services[0], reached(18))
+        for service in services if graceful else ():
+            await service.drain(8.0)
+
+    async def resumed(world):
+        statuses = await finish(world, *await start_pair(world))
+        assert statuses[0]["run_samples_done"] == 48 * BATCH
+        assert all(0 < status["samples_trained"] < 30 * BATCH for status in statuses)
+
+    play(tmp_path, interrupted)
+    play(tmp_path, resumed)
+
+
+@pytest.mark.slow
+def test_the_work_of_a_killed_peer_is_made_up(tmp_path, steps):
+    write_run(tmp_path, peers=2)
+    steps.pause_s = lambda step: 0.1
+
+    async def script(world):
+        node, first = await start(world, "one")
+        async with trio.open_nursery() as doomed:
+            _, second = await start(dataclasses.replace(world, nursery=doomed), "two", joins=node)
+            await until(second, reached(7))
+            doomed.cancel_scope.cancel()
+        (status,) = await finish(world, first)
+        assert status["run_samples_done"] == STEPS * BATCH
+
+    play(tmp_path, script)
+    assert len(steps.all()) == len(set(steps.all())) >= STEPS * BATCH
+
+
+@pytest.mark.slow
+def test_a_peer_on_standby_explains_it_follows_the_run_and_gets_the_model(tmp_path, steps):
+    write_run(tmp_path, peers=2)
+    steps.link_s, steps.pause_s = 1000.0, lambda step: 0.2
+
+    async def script(world):
+        services = await start_pair(world)
+        await until(services[0], reached(STEPS - 6))
+        (idle,) = (s.progress() for s in services if s.status()["standby_until_step"])
+        assert (idle.resting, idle.problems, idle.samples_per_second) == (True, (), None)
+        assert idle.step >= STEPS - 9
+        assert "the final model (on standby" in progress_line(idle, None)
+        await finish(world, *services)
+
+    play(tmp_path, script)
+
+
+@pytest.mark.slow
+def test_a_run_starts_from_the_checkpoint_of_another(tmp_path, steps):
+    run_id = write_run(tmp_path, steps=6).run_id
+    play(tmp_path, finish_alone)
+    folder = next(tmp_path.glob(f"one/**/{run_id}/{FOLDER}"))
+    final, *_ = whole_starts(run_id, scan(folder, run_id)[0], ("outer",))
+    write_run(tmp_path, tail=start_table(dataclasses.asdict(final)))
+
+    async def script(world):
+        await finish(world, *await start_pair(world))
+
+    play(tmp_path, script)
+    assert set(steps.all()) == set(range(STEPS * BATCH))
+    assert len(steps.all()) <= (STEPS + 1) * BATCH  # the first batch precedes any plan
+
+
+@pytest.mark.parametrize("length", [8, pytest.param(300, marks=pytest.mark.slow)])
+def test_a_diverged_run_is_reported(tmp_path, length):
+    write_run(tmp_path, steps=length, lr=1e30)
+
+    async def script(world):
+        _, service = await start(world, "one")
+        status = await until(service, lambda s: s["finished"] or "halted" in str(s["problems"]))
+        assert not status["finished"]
+        assert math.isfinite(status["loss"])
+
+    play(tmp_path, script)
+
+
+@pytest.mark.parametrize(
+    "forge",
+    [
+        pytest.param(lambda plan: b"\xc1", marks=pytest.mark.slow),
+        lambda plan: to_bytes(
+            dataclasses.replace(plan, standby=(Standby(plan.shares[0].name, 99),))
+        ),
+    ],
+    ids=["garbage", "endless standby"],
+)
+def test_a_malformed_plan_is_refused_and_blamed_on_its_donor(tmp_path, monkeypatch, forge):
+    write_run(tmp_path, steps=4)
+
+    async def script(world):
+        node, first = await start(world, "one")
+        await until(first, finished)
+        monkeypatch.setattr(holder, "to_bytes", forge)
+        joiner, second = await start(world, "two", joins=node)
+        status = await until(second, lambda _: joiner.guard.faults())
+        assert (status["adoptions"], status["finished"]) == (0, False)
+
+    play(tmp_path, script)

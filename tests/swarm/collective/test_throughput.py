@@ -1,0 +1,42 @@
+"""The rates that users see of a run whose work is shared."""
+
+from murmura.node.assembly.pace import Pace as NodePace
+from murmura.protocols.collective.recipe import Cost
+from murmura.swarm.collective.throughput import Throughput
+from murmura.swarm.learner.pace import Pace
+from murmura.swarm.mode import Progress
+
+
+def test_the_time_left_halves_one_round_after_a_peer_joins():
+    throughput, pace, left_s = Throughput(8), NodePace(), []
+    for now_s, step, members in ((0, 0, 1), (10, 10, 1), (20, 20, 2), (30, 40, 2)):
+        throughput.advanced(now_s, 8 * step, members)
+        rate = (throughput.recent or 0) / 8
+        pace.take(now_s, Progress(step=step, steps=1000, steps_per_second=rate))
+        left_s.append(pace.seconds_left)
+    assert left_s == [None, 990, 980, 480]
+    assert throughput.overall == 8 * 40 / 30
+
+
+def test_a_fetched_state_is_no_burst_of_speed():
+    throughput = Throughput(8)
+    for now_s, done in ((0, 0), (2, 9000)):
+        throughput.jumped()
+        throughput.advanced(now_s, done, 2)
+        throughput.advanced(now_s + 1, done + 8, 2)
+    assert throughput.recent == throughput.overall == 8
+
+
+def test_measured_full_batches_replace_the_estimate():
+    throughput = Throughput(8)
+    assert throughput.alone(Cost(0.5)) == 2
+    for samples in (8, 8, 8, 1, 1, 1, 1):
+        throughput.stepped(samples, samples / 4)
+    assert throughput.alone(Cost(0.5)) == 4
+
+
+def test_the_own_rate_counts_actual_batch_sizes():
+    pace = Pace(8)
+    for now_s, samples in enumerate((None, 2, 4)):
+        pace.trained(now_s, 1.0, samples)
+    assert (pace.samples_per_second, pace.samples_trained) == (3, 14)
