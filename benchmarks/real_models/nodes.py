@@ -19,6 +19,8 @@ from murmura.node.control.local import MURMURA, LocalNode, stop_all
 WAIT_S: Final = 1800.0
 _ASK_EVERY_S: Final = 0.2
 _LOOPBACK: Final = "10000Mbit"
+_REPLACES: Final = {"steps": "steps|tokens|passes", "local_steps": "local_steps|recipe"}
+"""Keys that exclude each other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +47,7 @@ def write_run(
     """Write what `murmura new` writes with these options, and change some values."""
     run = run_file_for(text, name="benchmark", model=str(model), **options)
     for key, value in values.items():
-        run, count = re.subn(rf"(?m)^{key} = \S+", f"{key} = {value}", run)
+        run, count = re.subn(rf"(?m)^({_REPLACES.get(key, key)}) = .*", f"{key} = {value}", run)
         if not count:
             run += f"{key} = {value}\n"  # the mode's table is the last one
     path.write_text(run)

@@ -65,7 +65,9 @@ def test_trl_follows_the_schedule_and_learns_the_scored_tokens_and_a_newline(dat
     trainer = build_trainer(run, examples, 1, tmp_path / "trl")
     trainer.train()
     rates = [entry["learning_rate"] for entry in trainer.state.log_history[:-1]]
-    assert rates == pytest.approx([0.2, 0.4, 0.4, 0.3])
+    assert rates == pytest.approx(
+        [0.2, 0.4, 0.4, 0.2 + 0.2 * min(1, 0.5 / run.optimizer.decay_share)]
+    )
     assert trainer.state.epoch == 1
     assert not trainer.args.activation_checkpointing
     assert trainer.accelerator.mixed_precision == "no"

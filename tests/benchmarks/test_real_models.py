@@ -31,7 +31,7 @@ def test_fewer_layers_are_a_model_of_their_own(tmp_path: Path) -> None:
 
 def test_the_run_has_the_values_of_the_benchmark(tmp_path: Path) -> None:
     model, letters = make_folder(tmp_path / "model"), write_letters(tmp_path / "letters")
-    values = {"steps": 7, "context": 16, "peers_to_start": 2}
+    values = {"steps": 7, "context": 16, "local_steps": 3, "peers_to_start": 2}
     run = read_run_file(write_run(tmp_path / "run.toml", str(letters), model, values, rank=4))
     assert (run.training.steps, run.table.peers_to_start) == (7, 2)
     assert 15 < mean_length(run) < 16

@@ -41,7 +41,8 @@ def write_chat_model(machine):
 def edit_run_file(machine, *, steps, peers_to_start=None):
     """Edit `run.toml`: a tiny model would finish the default run before a second node has started."""
     path = machine.home / "run.toml"
-    text = re.sub(r"(?m)^steps = \d+", f"steps = {steps}", path.read_text())
+    text, found = re.subn(r"(?m)^(tokens|passes) = .*", f"steps = {steps}", path.read_text())
+    assert found == 1
     if peers_to_start:
         text = text.replace("[collective]", f"[collective]\npeers_to_start = {peers_to_start}")
     path.write_text(text)

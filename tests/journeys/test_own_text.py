@@ -20,13 +20,13 @@ def test_two_machines_train_on_a_text_across_a_restart(machines):
     second = joiner.start(join, first.invite())
     second.reaches("step")
     watch(founder, status)
-    stopped_at = first.reaches("step")["step"]
+    done = first.reaches("run_samples_done")["run_samples_done"]
     stop(second, first)
 
     nodes = [machine.start(resume) for machine in machines]
     reported = finish(*nodes)
     resumed = nodes[0].reaches("finished")
-    assert resumed["steps_trained"] <= resumed["steps"] - stopped_at
+    assert resumed["samples_trained"] <= resumed["run_samples"] - done
     founder.run(export)
     live = (founder.home / "letters.safetensors").rename(founder.home / "live")
     stop(*nodes)

@@ -15,7 +15,7 @@ from murmura.swarm.pipeline.data import load_dataset
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from tests.node.nodes import World, invite_of
 from tests.node.test_collective import play, train, until
-from tests.swarm.corpus.runs import faq, write_rows
+from tests.swarm.corpus.runs import edited, faq, write_rows
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 pytestmark = pytest.mark.trio
@@ -28,10 +28,10 @@ def write_run(folder: Path, mode: str, *, stages: int = 0, rank: int = 0) -> Pat
     letters = str(write_letters(folder / "letters"))
     write_rows(folder / "letters/faq.jsonl", faq(20))
     text = run_file_for(letters, model=str(folder / "model"), stages=stages, rank=rank)
-    lines = [line for line in text.splitlines() if not line.startswith("steps = ")]
+    lines = [line for line in text.splitlines() if not line.startswith(("tokens = ", "passes = "))]
     changed = "\n".join(lines).replace("[training]", f"[training]\nsteps = {STEPS}")
-    changed = changed.replace("\nlr = 0.0", "\nlr = 0.01 # ")
-    changed = changed.replace("local_steps = 10", "local_steps = 4\npeers_to_start = 2")
+    changed = edited(changed, lr=0.01)
+    changed = changed.replace("[collective]", "[collective]\npeers_to_start = 2")
     if mode == "gossip":
         changed = changed.partition("[collective]")[0].replace('"collective"', '"gossip"')
         changed += "[gossip]\nneighbours_to_start = 1\n"
