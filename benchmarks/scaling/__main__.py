@@ -50,7 +50,7 @@ def main() -> int:
     cores = len(os.sched_getaffinity(0))
     if cores < 2 and "daemons" in parts:
         parser.error("two daemons need two cores")
-    reports = []
+    reports: list[dict[str, Any]] = []
     with tempfile.TemporaryDirectory() as temporary:
         cache = options.cache or Path(temporary)
         cache.mkdir(parents=True, exist_ok=True)

@@ -43,6 +43,7 @@ def single(run: RunSpec, *, batch: int, lr: float, length: float) -> RunSpec:
         run,
         training=replace(run.training, batch=batch, steps=steps, tokens=0, evaluate_every=1),
         optimizer=replace(run.optimizer, lr=lr, warmup_steps=warmup),
+        table=replace(run.table, codec="e3m0"),  # unused by one machine
     )
 
 

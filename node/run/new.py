@@ -24,6 +24,7 @@ READ_PER_NUMBER: Final = 10
 large models are given (arXiv:2203.15556)."""
 STEPS_MIN: Final = 300
 BATCH: Final = 16
+_SMALL_MODEL: Final = 500_000
 _MUON_RATE: Final = 0.022
 """At width 64; docs/scaling.md has the sweeps."""
 _SHORT_RUN_TOKENS: Final = 8_000_000
@@ -132,7 +133,7 @@ lr = {muon_rate(size.width)}            # of the hidden matrices; the other rate
 
 [collective]
 {recipe_key(data, "pretraining")}
-codec = "e3m0"        # 4-bit quantization: {size.parameters / 2e6:.1f} MB per averaging round
+{codec_key(size.parameters)}
 """
 
 
@@ -150,6 +151,12 @@ def recipe_key(data: Mapping[str, Any], recipe: str) -> str:
     if data.get("kind") != "examples":
         return "local_steps = 30      # steps between averaging rounds"
     return f'recipe = "{recipe}"   # local batches, round length and outer rates adapt to the nodes'
+
+
+def codec_key(parameters: float) -> str:
+    """A small model's rounds are limited by latency, so it gets the faster and finer codec."""
+    name, bits = ("int8", 8) if parameters < _SMALL_MODEL else ("e3m0", 4)
+    return f'codec = "{name}"        # {bits}-bit quantization: {parameters * bits / 8e6:,.1f} MB per update'
 
 
 def schedule_keys(warmup_steps: int) -> str:

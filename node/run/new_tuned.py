@@ -9,6 +9,7 @@ from typing import Any, Final
 from murmura.node.run.length import AUTOMATIC, FLOPS_PER_CORE, Length
 from murmura.node.run.new import (
     PASSES,
+    codec_key,
     evaluation_keys,
     head_of,
     recipe_key,
@@ -118,7 +119,7 @@ def _collective(model: HuggingFaceSpec, recipe: str) -> str:
     return f"""\
 [collective]
 {recipe}
-codec = "e3m0"        # 4-bit quantization: {model.parameters * model.trained_share / 2e6:,.1f} MB per averaging round
+{codec_key(model.parameters * model.trained_share)}
 """
 
 
