@@ -10,12 +10,15 @@ from typing import Any, Final
 import torch
 from datasets import Dataset
 from peft import LoraConfig
-from transformers import TrainerCallback, set_seed
+from transformers import TrainerCallback
 from trl import SFTConfig, SFTTrainer
 
 from benchmarks.finetune.data import Example
 from murmura.protocols.run import AdamWSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.corpus.order import sample_at
 from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.huggingface.causal_lm import PREFIX
+from murmura.swarm.models.registry import build_stage
 
 LOSS_TYPE: Final = "nll"
 """TRL's only cross-entropy loss: `chunked_nll` is an alias, and `dft` is another objective."""
@@ -81,7 +84,7 @@ def build_trainer(
         adam_epsilon=optimizer.eps,
         weight_decay=optimizer.weight_decay,
         max_grad_norm=optimizer.clip_norm,
-        seed=run.seed,
+        train_sampling_strategy="sequential",
         save_strategy="no",
         logging_steps=1,
         report_to="none",
@@ -93,10 +96,18 @@ def build_trainer(
         target_modules=list(model.lora.targets),
         task_type="CAUSAL_LM",
     )
-    set_seed(run.seed)  # the trainer initializes the adapters before it applies its own seed
+    # With the daemon's order and initial adapters, the ratio compares trainers rather than seeds.
+    examples = [
+        examples[sample_at(at, len(examples), str(run.seed))] for at in range(len(examples))
+    ]
     trainer = SFTTrainer(
         model.folder, args=config, train_dataset=Dataset.from_list(examples), peft_config=lora
     )
+    for name, initial in build_stage(model, 1, 0, run.seed).named_parameters():
+        if initial.requires_grad:
+            trainer.model.get_base_model().get_parameter(name.removeprefix(PREFIX)).data.copy_(
+                initial.data
+            )
     # The library's own warmup starts at a rate of zero, which would cost TRL one step.
     trainer.lr_scheduler = torch.optim.lr_scheduler.LambdaLR(
         trainer.create_optimizer(),

@@ -12,21 +12,22 @@ from benchmarks.scaling.daemons import time_daemons
 from benchmarks.scaling.runs import LARGER, LORA, SMALL, earlier_defaults, edited, new_file, parsed
 from benchmarks.scaling.swarm import Outcome
 from benchmarks.scaling.trials import Trials
-from murmura.node.run.new import muon_rate
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.load import link_seconds
 
 _UPLOAD_BYTES_S: Final = 20e6 / 8
 _LATENCY_S: Final = 0.05
 _CURVE_POINTS: Final = 10
+_LARGER_TOKENS: Final = 6_600_000
+"""The shortest run for which `murmura new` chooses the larger model."""
 _LORA_MODEL: Final = "distilbert/distilgpt2"
 _LORA_TOKENS: Final = 384 * 32
-_SWEPT_RATES: Final = {
+_RATES: Final = {
     "small": {4: 0.015, 8: 0.022, 16: 0.033},
     "larger": {8: 0.016},
     "lora": {2: 0.002, 4: 0.002},
 }
-"""The best rate for each batch size on Tiny Shakespeare. A sweep starts from these."""
+"""By batch size. A sweep starts from these; docs/results.md says which are the result of one."""
 
 
 class Figures:
@@ -42,7 +43,7 @@ class Figures:
         return self._baseline("small", self._file)
 
     def _baseline(self, name: str, run_file: str) -> Baseline:
-        baseline = Baseline(self._trials, parsed(run_file), _SWEPT_RATES[name])
+        baseline = Baseline(self._trials, parsed(run_file), _RATES[name])
         if self._sweep:
             baseline.sweep()
         return baseline
@@ -64,13 +65,9 @@ class Figures:
         loss = self._trials.train(old, (BY_SAMPLES,)).loss
         loss_at = functools.partial(self._small.loss, new.training.batch, new.optimizer.lr)
         speedup = 1 / length_to_reach(loss, loss_at)
-        old_s, new_s = (
-            run.training.steps * self._trials.cost(run).step_s(run.training.batch)
-            for run in (old, new)
-        )
         return {
             "recipe_speedup": round(speedup, 2),
-            "recipe_speedup_with_costs": round(speedup * old_s / new_s, 2),
+            "recipe_speedup_with_costs": round(speedup * self._trials.time_ratio(old, new), 2),
             "single_machine_rates": self._small.rates,
         }
 
@@ -78,9 +75,7 @@ class Figures:
         return self._with_costs("4_small_with_costs", self._small)
 
     def larger(self) -> dict[str, Any]:
-        baseline = self._baseline(
-            "larger", edited(self._file, **LARGER, lr=muon_rate(LARGER["width"]))
-        )
+        baseline = self._baseline("larger", new_file(self._data, LARGER, tokens=_LARGER_TOKENS))
         return self._with_costs("4_with_costs", baseline) | {"larger_rates": baseline.rates}
 
     def _with_costs(self, name: str, baseline: Baseline) -> dict[str, Any]:

@@ -49,6 +49,10 @@ class Trials:
         """Measure this machine's step time as a linear function of the batch size."""
         return Cost(**self._result(_measure, run))
 
+    def time_ratio(self, run: RunSpec, other: RunSpec) -> float:
+        """Estimate the CPU time of one run over that of another, from alternating steps."""
+        return self._pool.submit(_time_ratio, run, other).result()
+
     def _result(self, function: Callable[..., Any], run: RunSpec, *args: object) -> Any:
         key = hashlib.sha256(repr((bytes(run.run_id), args)).encode()).hexdigest()[:24]
         peers = len(args[0]) if args and isinstance(args[0], tuple) else 1
@@ -84,15 +88,25 @@ def _train(run: RunSpec, costs: tuple[Cost, ...], link_s: float, points: int) ->
 
 
 def _measure(run: RunSpec) -> Cost:
-    task = open_task(run)
-    learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
-    seconds: dict[int, list[float]] = {2: [], 4: [], 8: [], 16: []}
-    for _ in range(15):  # interleaved, so that noise affects all sizes alike
-        for batch, found in seconds.items():
+    batches = (2, 4, 8, 16)
+    line = statistics.linear_regression(batches, _step_seconds([(run, size) for size in batches]))
+    return Cost(max(1e-6, line.slope), max(0.0, line.intercept))
+
+
+def _time_ratio(run: RunSpec, other: RunSpec) -> float:
+    one_s, other_s = _step_seconds([(run, run.training.batch), (other, other.training.batch)])
+    return one_s * run.training.steps / (other_s * other.training.steps)
+
+
+def _step_seconds(cases: list[tuple[RunSpec, int]]) -> list[float]:
+    """Time each run at a batch size. Steps alternate, so that noise affects all cases alike."""
+    timed: list[tuple[Learner, int, list[float]]] = []
+    for run, batch in cases:
+        task = open_task(run)
+        timed.append((Learner(run, task, task.batches(0, salt=b""), seed=run.seed), batch, []))
+    for _ in range(15):
+        for learner, batch, seconds in timed:
             started_s = time.process_time()
             learner.train_samples(range(batch), progress=0.0, scale=1.0)
-            found.append(time.process_time() - started_s)
-    line = statistics.linear_regression(
-        list(seconds), list(map(statistics.median, seconds.values()))
-    )
-    return Cost(max(1e-6, line.slope), max(0.0, line.intercept))
+            seconds.append(time.process_time() - started_s)
+    return [statistics.median(seconds) for *_, seconds in timed]

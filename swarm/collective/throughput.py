@@ -62,7 +62,8 @@ class Throughput:
         return self._samples / self._seconds if self._seconds else None
 
     def alone(self, cost: Cost) -> float | None:
-        """Of this machine. Extrapolating from small batches underrates it, so full ones come first."""
-        measured = len(self._full_steps_s) >= _STEPS_MIN
-        step_s = statistics.median(self._full_steps_s) if measured else cost.step_s(self._batch)
+        """Of this machine. Extrapolating from small batches underrates it, and so do old full ones from a busy moment."""
+        step_s = cost.step_s(self._batch)
+        if len(self._full_steps_s) >= _STEPS_MIN:
+            step_s = min(step_s, statistics.median(self._full_steps_s))
         return self._batch / step_s if step_s else None

@@ -13,6 +13,7 @@ from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, broken_bounds, m
 from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
 from murmura.node.run.file import read_run_file
+from murmura.swarm.corpus.order import sample_at
 from tests.node.processes import REPOSITORY
 from tests.swarm.huggingface.families import write_family
 
@@ -39,7 +40,8 @@ def model(tmp_path):
 @pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
-def test_both_trainers_learn_and_the_output_is_one_json_object(data, model):
+def test_a_daemon_and_trl_train_the_same_model_and_the_output_is_one_json_object(data, model):
+    model = write_family("mistral", model.with_name("other"))  # no newline follows its answers
     command = [sys.executable, "-m", "benchmarks.finetune", "--json"]
     done = subprocess.run(
         [*command, "--data", data, "--model", model], cwd=REPOSITORY, stdout=subprocess.PIPE
@@ -50,6 +52,7 @@ def test_both_trainers_learn_and_the_output_is_one_json_object(data, model):
     for side in ("murmura", "trl"):
         assert result[side]["test_loss"] < result["untuned_test_loss"] - 0.1
         assert result[side]["training_seconds"] > 0
+    assert result["murmura"]["test_loss"] == pytest.approx(result["trl"]["test_loss"], abs=2e-4)
     speeds = result["trl"]["sweep_examples_per_second"]
     assert speeds[str(result["trl"]["microbatch"])] == max(speeds.values())
 
@@ -74,8 +77,9 @@ def test_trl_follows_the_schedule_and_learns_the_scored_tokens_and_a_newline(dat
 
     tokenizer = trainer.processing_class
     labels = trainer.data_collator([trainer.train_dataset[0]])["labels"]
-    scored = tokenizer.decode(prompt_and_answer(tokenizer, examples[0])[1])
-    assert scored == "The answer is 1.<|im_end|>"
+    first = sample_at(0, len(examples), "0")
+    scored = tokenizer.decode(prompt_and_answer(tokenizer, examples[first])[1])
+    assert scored == f"The answer is {first + 1}.<|im_end|>"
     assert tokenizer.decode(labels[labels >= 0]) == scored + "\n"
 
 
