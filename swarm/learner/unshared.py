@@ -101,7 +101,7 @@ def _real_values(tensor: Tensor) -> Tensor:
     """Return the stored elements of any kind of tensor as a dense, real tensor."""
     tensor = tensor.detach()
     if tensor.layout != torch.strided:
-        tensor = tensor.to_sparse_coo().coalesce().values()
+        tensor = tensor.to_sparse(layout=torch.sparse_coo).coalesce().values()
     if tensor.is_quantized:
         return tensor.dequantize()
     return torch.view_as_real(tensor.resolve_conj()) if tensor.is_complex() else tensor
