@@ -279,7 +279,9 @@ class AdaptiveCollective(Collective):
         if dropped := super()._mean_arrived(event):
             return dropped
         if self.is_outside and not self._has_asked and not set(event.group) & set(self._members()):
-            self._miss(event.now_s, self._fragment)  # only latecomers: the members have moved on
+            # Only latecomers: the members have moved on. One that sees no members may still keep it.
+            self._fragment.may_count = self._fragment.may_count or event.version
+            self._miss(event.now_s, self._fragment)
             return [DropMean(0)]
         if len(event.group) > 1:
             self.workload.timed_round(event.now_s - self._begun_s)

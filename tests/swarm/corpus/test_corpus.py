@@ -42,7 +42,7 @@ def test_each_pass_has_every_training_example_once_in_a_new_order(tmp_path, base
     run = new(write_rows(tmp_path / "faq.jsonl", faq(50)), base)
     corpus, batches = open_text(run), open_task(run).batches(0, salt=b"peer")
     training, validation = rows_of(corpus, corpus.training), rows_of(corpus, corpus.validation)
-    seen = [tuple(row[row >= 0].tolist()) for step in range(12) for row in batches(step).x]
+    seen = [tuple(row[row >= 0].tolist()) for step in range(24) for row in batches(step).x]
     assert (len(training), len({*training, *validation})) == (45, 50)
     assert sorted(seen[:45]) == sorted(seen[45:90]) == sorted(training)
     assert seen[:45] != seen[45:90]

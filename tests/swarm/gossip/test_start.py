@@ -186,7 +186,8 @@ def test_a_peer_without_it_waits_and_says_for_what(tmp_path: Path) -> None:
             with trio.fail_after(PATIENCE_S):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(node.prepare)
-                    while not node.mode.progress().problems:  # noqa: ASYNC110 - as a person looks
+                    # The first message comes before it has looked for members.
+                    while "member" not in "".join(node.mode.progress().problems):  # noqa: ASYNC110
                         await trio.sleep(0.02)
                     (problem,) = node.mode.progress().problems
                     nursery.cancel_scope.cancel()
