@@ -17,6 +17,8 @@ def reseed(loader: Any, seed: int) -> bool:
       Whether the loader has a random sampler. Sequential and streaming loaders do not.
     """
     sampler = _innermost_sampler(loader)
+    if getattr(sampler, "num_replicas", 1) > 1:
+        return True  # already sharded, and the shards are disjoint only with one seed
     names = [name for name in _SEED_ATTRIBUTES if isinstance(getattr(sampler, name, None), int)]
     has_generator = hasattr(sampler, "generator")
     if not (names or has_generator) or not getattr(sampler, "shuffle", True):

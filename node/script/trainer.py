@@ -56,6 +56,8 @@ class TrainerCallback(_Base):  # type: ignore[misc]
       strategy: The averaging strategy. See `murmura.attach`.
       total_steps: Makes a new run a budget of this many steps shared by all peers, so that more
         peers finish sooner. `"auto"` uses the number of steps that this Trainer would take alone.
+      shuffle: False keeps the Trainer's own data order.
+      sync_scheduler: False leaves the learning-rate schedule at this Trainer's own step.
       **options: Additional keyword arguments for `murmura.attach`.
     """
 
@@ -65,11 +67,15 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         *,
         strategy: Strategy | None = None,
         total_steps: int | Literal["auto"] | None = None,
+        shuffle: bool = True,
+        sync_scheduler: bool = True,
         **options: Any,
     ) -> None:
         self._asked = swarm_or_invite
         self._strategy = strategy
         self._total_steps = total_steps
+        self._shuffle = shuffle
+        self._sync_scheduler = sync_scheduler
         self._options = options
         self.attached: Attachment | None = None
         """The `Attachment`, available during and after training."""
@@ -97,8 +103,9 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         frame = _train_of(sys._getframe())
         if frame is not None:
             _leave_after(self.attached, frame)
-        self.attached.shuffle(train_dataloader)
-        if self.attached.steps is not None and is_step_based(lr_scheduler):
+        if self._shuffle:
+            self.attached.shuffle(train_dataloader)
+        if self._sync_scheduler and self.attached.steps is not None and is_step_based(lr_scheduler):
             self.attached.sync_scheduler(lr_scheduler, steps=state.max_steps)
 
     def _length(self, state: Any, scheduler: Any) -> dict[str, Any]:

@@ -68,6 +68,7 @@ _EMPTY_WEIGHT: Final = 1e-6
 _JOINING_S: Final = 60.0
 """How long a `Joining` peer is assumed to be downloading."""
 _CEILING_FLOORS: Final = 5
+_SILENT_MAX_S: Final = 3600.0
 
 
 class AdaptiveCollective(Collective):
@@ -147,8 +148,12 @@ class AdaptiveCollective(Collective):
             return Gathering(peers, spec.gather_floor_s, spec.gather_ceiling_s)
         # Waiting for one member pays until the others could have done its share themselves.
         floor_s = max(spec.gather_floor_s, 2 * plan.step_s, plan.round_s / max(2, len(peers)))
-        floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2))
+        floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2)) + self._grace_s
         return Gathering(peers, floor_s, _CEILING_FLOORS * floor_s)
+
+    def allow_delay(self, seconds: float) -> None:
+        """Members evaluate during this round, and some may take this much longer than we did."""
+        self._grace_s: float = seconds
 
     # --- the plan ---
 
@@ -156,6 +161,7 @@ class AdaptiveCollective(Collective):
         """Take on our share. After a restart, skip the samples up to the step that was reached."""
         self.share = share = self.plan.share_of(self._name)
         self._planned_s, self._misses, self._has_asked = self._now_s, 0, False
+        self._grace_s = 0.0
         if share is None:
             self.workload.release()
             return
@@ -405,7 +411,11 @@ class AdaptiveCollective(Collective):
             return False
         if self._call():
             return True
-        silent_at_s = self._planned_s + 3 * self.plan.round_s + self._spec.gather_ceiling_s
+        silent_at_s = (
+            self._planned_s
+            + min(_SILENT_MAX_S, 3 * self.plan.round_s)
+            + self._spec.gather_ceiling_s
+        )
         if self._members() and self._now_s < silent_at_s:
             self._lost_until_s = silent_at_s
             return False

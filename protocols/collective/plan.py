@@ -22,6 +22,8 @@ from murmura.protocols.verification.probation import NAME_BYTES
 PLAN_BYTES: Final = 16 * 1024
 SECONDS_MAX: Final = 1e6
 STRETCH_MAX: Final = 64
+TRIAL_ROUNDS: Final = 2
+"""A new member has measured its steps and its link after this many rounds."""
 Seconds: TypeAlias = Annotated[float, Range(0.0, SECONDS_MAX)]
 Count: TypeAlias = Annotated[int, Range(0, 1 << 56)]
 Name: TypeAlias = Annotated[bytes, Size(NAME_BYTES, NAME_BYTES)]
@@ -66,6 +68,8 @@ class Share:
     backlog: Count = 0
     sample_s: Seconds = 0.0
     """The measured cost that the plan accepts."""
+    age: Annotated[int, Range(0, TRIAL_ROUNDS)] = 0
+    """Its earlier rounds as a member, counted up to `TRIAL_ROUNDS`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.collective.plan import (
     SECONDS_MAX,
     STRETCH_MAX,
+    TRIAL_ROUNDS,
     OuterRates,
     Plan,
     Report,
@@ -52,6 +53,12 @@ class _Member:
     report: Report
     """With its samples and backlog capped."""
     cost: Cost
+    age: int
+
+    @property
+    def is_measured(self) -> bool:
+        """Withholding its measurements does not keep a peer off standby."""
+        return self.age == TRIAL_ROUNDS or bool(self.report.link_s and self.report.sample_s)
 
 
 def first_plan(budget: Budget, step: int = 0) -> Plan:
@@ -110,6 +117,7 @@ def next_plan(
             start=cursor,
             count=count,
             backlog=backlog,
+            age=member.age,
             sample_s=member.cost.sample_s if member.report.sample_s else 0.0,
         )
         shares.append(share)
@@ -151,7 +159,9 @@ def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
         if others:
             usual = others[len(others) // 2]
             cost = _capped(measured.get(name, usual), usual, share.sample_s if share else 0.0)
-        members.append(_Member(name, report, cost))
+        members.append(
+            _Member(name, report, cost, min(TRIAL_ROUNDS, share.age + 1) if share else 0)
+        )
     return members
 
 
@@ -180,7 +190,7 @@ def _best_group(
         )
 
     whole = option(everybody)
-    known = [member for member in everybody[1:] if member.report.link_s and member.report.sample_s]
+    known = [member for member in everybody[1:] if member.is_measured]
     if not known:
         return *whole, 0
     slowest_s = max(member.cost.step_s(1) for member in known)

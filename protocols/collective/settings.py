@@ -129,7 +129,10 @@ class CollectiveSpec:
         if self.recipe and not isinstance(run.data, ExamplesSpec | ScriptDataSpec):
             raise SchemaError("collective.recipe", "needs the data kind that `murmura new` writes")
         if self.recipe and budget_of(run).samples > _SAMPLES_MAX:
-            raise SchemaError("training.steps", "is too large for a run whose work is shared")
+            raise SchemaError(
+                "training.steps",
+                "must be finite in a run with a recipe; a script passes `total_steps` to `attach`",
+            )
         if run.security.verify:
             self._check_verified(run)
 
@@ -137,8 +140,11 @@ class CollectiveSpec:
         """Refuse what members could not recompute, or not tell from a lie."""
         if isinstance(run.data, ScriptDataSpec):
             raise SchemaError("security.verify", "nobody else has the data of a script")
+        if self.recipe:
+            raise SchemaError(
+                "collective.recipe", "a verified run cannot share its work: remove this key"
+            )
         for name, found, needed in (
-            ("recipe", self.recipe, ""),
             ("fragments", self.fragments, 1),
             ("overlap_steps", self.tau_max, 0),
             ("codec", self.codec, "float32"),

@@ -50,7 +50,9 @@ class PipelineSpec:
         if not isinstance(run.data, TextSpec):
             raise SchemaError("data.kind", f"a pipeline trains on text, not on {run.data.kind!r}")
         if not isinstance(run.optimizer, AdamWSpec):
-            raise SchemaError("optimizer.kind", "must be adamw in a pipeline")
+            raise SchemaError(
+                "optimizer.kind", "must be adamw in a pipeline, with an lr that suits it"
+            )
         if self.stages > model.layers:
             raise SchemaError(
                 "pipeline.stages",

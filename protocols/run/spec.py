@@ -96,7 +96,7 @@ class RunSpec(_Common):
         if start.step >= self.training.steps:
             raise SchemaError(
                 "training.steps",
-                f"must be above start.step ({start.step}): steps count on from there",
+                f"must be above start.step ({start.step}): the length, in steps, tokens or passes, includes the earlier run",
             )
 
     @property

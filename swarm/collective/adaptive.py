@@ -16,12 +16,14 @@ from murmura.protocols.collective.events import (
     TimedStep,
     TrainStep,
 )
+from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
 from murmura.swarm.collective.info import OUTER
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.throughput import Throughput
 from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import Progress
 
@@ -31,8 +33,7 @@ class AdaptivePeer(CollectivePeer):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._unevaluated = 0
-        """Samples trained since the last evaluation."""
+        self._group_evaluates = False
         self._throughput = Throughput(self.core.budget.batch)
         self._was_shared = False
 
@@ -93,7 +94,10 @@ class AdaptivePeer(CollectivePeer):
         if isinstance(event, StateAdopted) and event.finite:
             self._averager.core.rewind(f"{OUTER}/0")
             self._throughput.jumped()
+        before = self.core.plan
         super()._dispatch(event)
+        if isinstance(event, MeanApplied):
+            self._group_evaluates = self._evaluates_between(before, self.core.plan)
         if not isinstance(event, Trained):
             self._averager.expect(self.core.gathering)
         core, plan = self.core, self.core.plan
@@ -113,17 +117,26 @@ class AdaptivePeer(CollectivePeer):
         self._hooks.trained(replace(trained, samples=samples))
         if trained.finite:
             await self._hooks.stepped()
-        if evaluation := await self._evaluate_if_due(samples):
+        if evaluation := await self._evaluate_if_due():
             self._hooks.evaluated(evaluation)
         gradient_s = min(step_s, trained.gradient_s or step_s)
         self._driver.feed(
             TimedStep(trio.current_time(), trained.finite, samples, gradient_s, step_s - gradient_s)
         )
 
-    async def _evaluate_if_due(self, samples: int) -> Evaluation | None:
-        """Count our own samples, so that evaluation takes the same share of the time in any group."""
-        self._unevaluated += samples
-        if not 0 < self._evaluate_every * self.core.budget.batch <= self._unevaluated:
+    def _evaluates_between(self, before: Plan, plan: Plan) -> bool:
+        """A group evaluates after the same round, so that its members do not wait for each other.
+
+        It does so when it has grown, and at an interval that keeps the cost in proportion.
+        """
+        interval = self._evaluate_every * self.core.budget.batch * len(plan.shares)
+        has_grown = 0 < len(before.shares) < len(plan.shares)
+        return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
+
+    async def _evaluate_if_due(self) -> Evaluation | None:
+        if not (self._group_evaluates if self._is_shared else self._is_look_due()):
             return None
-        self._unevaluated = 0
-        return await self._compute.run_own(self._holder.evaluate, self._retain)
+        self._group_evaluates, started_s = False, trio.current_time()
+        evaluation = await self._compute.run_own(self._holder.evaluate, self._retain)
+        self.core.allow_delay(trio.current_time() - started_s + SAMPLE_SECONDS_MAX)
+        return evaluation

@@ -58,7 +58,7 @@ class UnsharedState:
     def fingerprint(self, *, skip: Collection[str] = ()) -> Fingerprint:
         """Describe the current state, except for the names in `skip`."""
         entries = {
-            name: TENSOR + self._cached_hash(name, tensor)
+            name: TENSOR + self._summary(name, tensor)
             for name, tensor in self._tensors()
             if name not in skip
         }
@@ -82,6 +82,12 @@ class UnsharedState:
             if tensor not in seen and name.rpartition(".")[2] not in _IRRELEVANT:
                 seen.add(tensor)
                 yield unwrapped(name), tensor
+
+    def _summary(self, name: str, tensor: Tensor) -> str:
+        try:
+            return self._cached_hash(name, tensor)
+        except Exception:  # noqa: BLE001 - tensor subclasses raise anything; training must continue
+            return "unreadable"
 
     def _cached_hash(self, name: str, tensor: Tensor) -> str:
         """Hash a tensor, without rereading a large one that shows no sign of change."""
@@ -113,7 +119,8 @@ def _hash(tensor: Tensor) -> str:
     digest = hashlib.sha256(repr(tuple(tensor.shape)).encode())
     flat = tensor.reshape(-1)
     for start in range(0, len(flat), _CHUNK_ELEMENTS):
-        digest.update(bytes_of(flat[start : start + _CHUNK_ELEMENTS].to("cpu", dtype)))
+        chunk = flat[start : start + _CHUNK_ELEMENTS]
+        digest.update(bytes_of(torch.empty(len(chunk), dtype=dtype, device="cpu").copy_(chunk)))
     return digest.hexdigest()[:12]
 
 

@@ -119,6 +119,22 @@ def test_two_peers_train_each_sample_once_and_export_one_model(tmp_path, steps):
 
 
 @pytest.mark.slow
+def test_members_evaluate_the_same_states(tmp_path, steps, monkeypatch):
+    write_run(tmp_path, peers=2, evaluate_every=4)
+    steps.pause_s, seen = lambda step: 0.1, defaultdict(list)
+    monkeypatch.setattr(
+        AdaptivePeer, "_retain", lambda peer, *result: seen[peer].append(result[:2])
+    )
+
+    async def script(world):
+        await finish(world, *await start_pair(world))
+
+    play(tmp_path, script)
+    one, other = seen.values()
+    assert one == other
+    assert [step // 8 for step, _ in one] == [1, 2, 3]
+
+
 def test_a_late_joiner_takes_a_share(tmp_path, steps):
     write_run(tmp_path, steps=48)
     steps.pause_s = lambda step: 0.5 if len(steps.positions) < 2 else 0.0

@@ -133,7 +133,7 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
 
 def _scaling_lines(planned: Planned) -> Iterator[str]:
     yield ""
-    yield "This run shares its work. Speedup compares the time to reach the same loss:"
+    yield "This run shares its work. More machines end at a higher loss; speedup is the gain at equal loss:"
     yield f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}{'local batch':>13}"
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes

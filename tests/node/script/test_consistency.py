@@ -160,3 +160,11 @@ def test_the_optimizer_wrapper_averages_ordinary_tensors(tmp_path: Path) -> None
     run = murmura.script_run("test", torch.optim.SGD(make_model(0).parameters()), TOGETHER)
     first, second = play(tmp_path, run, partial(body, 0), partial(body, 1))
     assert first == second
+
+
+def test_unusual_tensors_do_not_stop_a_script():
+    model = torch.nn.Linear(2, 2)
+    model.last = torch.arange(4).view(1, 4)[:, 1]
+    model.ragged = torch.nested.nested_tensor([torch.ones(1), torch.ones(2)], layout=torch.jagged)
+    found = UnsharedState(model, torch.optim.SGD(model.parameters()), []).fingerprint()
+    assert ["unreadable" in found[name] for name in ("last", "ragged")] == [False, True]

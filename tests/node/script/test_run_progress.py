@@ -142,3 +142,9 @@ def test_an_invalid_budget_is_rejected(options: dict[str, Any], message: str) ->
     model = make_model(1)
     with pytest.raises(ConfigError, match=message):
         murmura.attach(sgd(model), model=model, **options)
+
+
+def test_shards_that_a_script_has_set_up_stay_disjoint():
+    shards = [torch.utils.data.DistributedSampler(range(12), 2, rank) for rank in range(2)]
+    reseed(shards[1], 7)
+    assert sorted([*shards[0], *shards[1]]) == list(range(12))

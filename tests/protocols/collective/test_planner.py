@@ -103,3 +103,13 @@ def test_a_plan_that_does_not_fit_the_run_is_refused(change):
     _, plan = next_plan(budget, first_plan(budget), 1, {NAMES[0]: Report()})
     with pytest.raises(RemoteProtocolError):
         check_plan_untrusted(budget, replace(plan, **change), 1)
+
+
+def test_a_peer_that_withholds_its_link_time_still_goes_on_standby():
+    budget, (honest, slow) = Budget(1000, 8, RECIPES["pretraining"]), NAMES[:2]
+    reports = {honest: Report(samples=8, sample_s=0.1, link_s=0.1, best_link_s=0.1)}
+    _, plan = next_plan(budget, first_plan(budget), 1, reports)
+    for _ in range(3):
+        _, plan = next_plan(budget, plan, plan.version, reports | {slow: Report(sample_s=1e6)})
+    assert [item.name for item in plan.standby] == [slow]
+    assert plan.round_s < 60
