@@ -26,8 +26,8 @@ STEPS_MIN: Final = 60
 _SHORT_RUN_SAMPLES: Final = 2000
 """Shorter runs learn more with half the batch size. A pipeline needs all its microbatches."""
 _LORA_RATE: Final = 2e-3
-_FULL_RATE: Final = 2e-4
-"""For 100 steps at width 768; docs/scaling.md has the sweeps."""
+_FULL_RATE: Final = 1e-4
+"""For 100 steps with 6 layers of width 768; docs/scaling.md has the sweeps."""
 _BYTES_PER_TOKEN: Final = 4
 
 
@@ -99,9 +99,14 @@ weight_decay = {0.01 if has_weights else 0.1}
 
 
 def _rate(model: HuggingFaceSpec, steps: int) -> float:
-    """Wider models and longer runs need lower rates."""
+    """Larger models and longer runs need lower rates."""
     by_length = max(0.25, min(1.0, math.sqrt(100 / steps)))
-    return (_LORA_RATE if model.lora else _FULL_RATE) * min(1.0, 768 / model.width) * by_length
+    by_depth = min(1.0, math.sqrt(6 / model.layers))
+    return (
+        (_LORA_RATE * by_depth if model.lora else _FULL_RATE)
+        * min(1.0, 768 / model.width)
+        * by_length
+    )
 
 
 def _adapters(model: HuggingFaceSpec) -> str:
