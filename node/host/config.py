@@ -110,6 +110,8 @@ class NodeConfig:
     """Seconds without a peer before the node calls itself isolated and dials everybody it knows."""
     drain_s: Annotated[float, Range(1.0, 3600.0)] = 20.0
     """Spot machines and Kubernetes give 25 to 30 s in all; 5 s stay for saving and leaving."""
+    stall_timeout_s: Annotated[float, Range(1.0, 86_400.0)] = 180.0
+    """Liveness fails when a computation makes no progress (a layer, a tensor, a chunk) for this long."""
     notices: Literal["auto", "off", "aws", "gcp", "azure"] = "auto"
     """Whose notices of a machine's end to ask for: auto asks the cloud that the firmware names, if any."""
     notices_address: Annotated[str, Size(0, 256)] = ""

@@ -4,6 +4,7 @@ Rules of this file:
 - Work is done oldest first, one batch at a time (`swarm.hosting.batching`); the queue is bounded and says so.
 - A waiter that is cancelled before its work began takes it back. Once begun, work is always awaited and its result
   returned; the cancellation comes at the waiter's next checkpoint. So "was it counted?" always has an answer.
+- At shutdown, `interrupt` ends a forward or backward pass at its next layer. Nothing of it is counted.
 - `on_value` runs on trio's thread when a result arrives, in the order in which results were made. Tasks themselves wake
   in any order, so bookkeeping that later work relies on belongs there.
 """
@@ -16,7 +17,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, TypeVar, cast
@@ -26,7 +27,8 @@ import trio
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.swarm.hosting.batching import BatchQueue, Task
-from murmura.swarm.hosting.errors import BusyError, ClosedError
+from murmura.swarm.hosting.errors import BusyError, ClosedError, StepInterruptedError
+from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.hosting.threads import load_torch
 
 log = logging.getLogger(__name__)
@@ -95,8 +97,10 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         self._changed = threading.Condition()  # guards _queue and _closed; never held during work
         self._closed = False
         self._trio: trio.lowlevel.TrioToken | None = None
-        self._began_s: float | None = None
-        """When what is in work began; written by the thread."""
+        self.activity = Activity()
+        self.interrupted = trio.Event()
+        """Set once a task of `run_own` has been interrupted: its result will never come."""
+        self._exited = trio.Event()
         # A daemon, so that a device that hangs cannot keep the process from ending.
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
 
@@ -112,6 +116,8 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         trace: TracebackType | None,
     ) -> None:
         """Refuse what waits and return once the work in progress is done, or has hung for `CLOSE_S`."""
+        self.interrupt()
+        self._exited.set()
         with self._changed:
             self._closed = True
             self._changed.notify()
@@ -127,9 +133,12 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
 
     @property
     def task_seconds(self) -> float:
-        """How long the batch in work has taken so far, 0 when there is none. One that never ends is a device that hangs."""
-        began_s = self._began_s
-        return 0.0 if began_s is None else time.perf_counter() - began_s
+        """How long the batch in work has taken so far, 0 when there is none."""
+        return self.activity.task_seconds
+
+    def interrupt(self, after_s: float = 0.0) -> None:
+        """From now on, end any task that has run for `after_s` at its next layer. Tasks without layers still finish."""
+        self.activity.interrupt_after_s = min(after_s, self.activity.interrupt_after_s)
 
     async def run(self, fn: Callable[..., Result], *args: Any) -> Result:
         """Call `fn(*args)` in the thread and return its result. Raises BusyError, ClosedError, and what it raises."""
@@ -139,12 +148,20 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     async def run_own(self, fn: Callable[..., Result], *args: Any) -> Result:
         """Like `run`, for what this node has to do itself, a few jobs at a time: a queue full of peers' calls cannot
         keep it from a step. Raises ClosedError, and what `fn` raises.
+
+        The caller of an interrupted task waits until it is cancelled or the thread closes. An error would take
+        its mode down before the last checkpoint is written.
         """
         call = functools.partial(fn, *args)
-        return cast(
-            "Result",
-            await self._submit(_alone, call, key=None, size=1, on_value=None, bounded=False),
-        )
+        with suppress(StepInterruptedError):
+            return cast(
+                "Result",
+                await self._submit(_alone, call, key=None, size=1, on_value=None, bounded=False),
+            )
+        log.info("computation interrupted: thread=%s", self._thread.name)
+        self.interrupted.set()
+        await self._exited.wait()
+        raise ClosedError("the compute thread is closing")
 
     async def run_joined(
         self,
@@ -201,16 +218,16 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         if self._nice:
             # Linux gives every thread its own niceness, and new threads inherit it: torch's are started from this one.
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), self._nice)
-        self._began_s = time.perf_counter()
         try:
-            self._prepare()
+            with self.activity:
+                self._prepare()
         except Exception:
             log.exception("compute thread cannot start: name=%s", self._thread.name)
             with self._changed:
                 self._closed = True
-        self._began_s = None
         while batch := self._next():
             self._do(batch)
+            del batch  # its arguments may be large, and the next task far off
 
     def _next(self) -> list[_Job]:
         """Wait for work; empty means that the thread should end."""
@@ -227,15 +244,15 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
             return []
 
     def _do(self, batch: list[_Job]) -> None:
-        begun_s = self._began_s = time.perf_counter()
+        begun_s = time.perf_counter()
         results: Sequence[outcome.Outcome[Any]]
         try:
-            results = batch[0].work([job.item for job in batch])
+            with self.activity:
+                results = batch[0].work([job.item for job in batch])
             if len(results) != len(batch):
                 raise LocalProtocolError(f"{len(batch)} items gave {len(results)} results")
         except Exception as error:  # noqa: BLE001 - the boundary: whatever the work raises belongs to its waiters
             results = [outcome.Error(error) for _ in batch]
-        self._began_s = None
         self.stats.batches += 1
         self.stats.tasks += len(batch)
         self.stats.busy_s += time.perf_counter() - begun_s

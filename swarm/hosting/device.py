@@ -1,41 +1,124 @@
-"""Where a model computes: the processor, or a GPU that torch can use. Loads torch."""
+"""Where a model computes: the CPU or a GPU. All device-specific calls are here. Loads torch."""
 
 from __future__ import annotations
 
+import gc
+import logging
 from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Final
 
+import psutil
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 from murmura.swarm.hosting.errors import DeviceError
 
+log = logging.getLogger(__name__)
+
+ACCELERATOR = "cuda"
+"""The torch device type that `--device cuda` and `auto` select. Its module has the API of `torch.cuda`."""
+_BFLOAT16_CAPABILITY: Final = 8
+"""Older GPUs only emulate bfloat16, which is slower than float32."""
+_ERROR_MAX: Final = 0.05
+"""Relative to the CPU's result. Rounding to bfloat16 causes about a tenth of this."""
+
+
+def _backend() -> Any:
+    return getattr(torch, ACCELERATOR)
+
+
+def gpus() -> list[str]:
+    """Return the GPUs that torch finds, whether or not they work."""
+    count = _backend().device_count() if _backend().is_available() else 0
+    return [f"{ACCELERATOR}:{index}" for index in range(count)]
+
 
 def find_device(wanted: str) -> str:
-    """Return torch's name of the device that a volunteer wants: `auto`, `cpu`, `cuda` or `cuda:1`. Raises DeviceError."""
+    """Return torch's name for `auto`, `cpu`, `cuda` or `cuda:1`, and make a GPU the calling thread's current one.
+
+    A GPU must pass `check_device`. `auto` takes the first that does, else the CPU. Raises DeviceError.
+    """
     if wanted == "cpu":
         return wanted
-    count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+    found = gpus()
     if wanted == "auto":
-        return "cuda:0" if count else "cpu"
+        for device in found:
+            try:
+                return find_device(device)
+            except DeviceError as error:
+                log.warning("GPU not used: %s", error)
+        return "cpu"
     index = int(wanted.partition(":")[2] or 0)
-    if index < count:
-        return f"cuda:{index}"
-    found = f"only {', '.join(f'cuda:{i}' for i in range(count))}" if count else "no GPU"
+    if index < len(found):
+        check_device(found[index])
+        return found[index]
+    present = f"only {', '.join(found)}" if found else "no GPU"
     build = "" if torch.version.cuda or torch.version.hip else ": this build of it has none"
-    raise DeviceError(f"torch finds {found} here, and --device asks for {wanted}{build}")
+    raise DeviceError(f"torch finds {present} here, and --device asks for {wanted}{build}")
+
+
+def check_device(device: str) -> float:
+    """Select a GPU, and return the relative error of a small forward and backward pass against the CPU.
+
+    Raises DeviceError if the GPU fails or its results are wrong.
+    """
+    expected = _trial(torch.device("cpu"))
+    try:
+        _backend().set_device(device)
+        actual = _trial(torch.device(device))
+    except RuntimeError as failure:
+        reason = str(failure).strip().partition("\n")[0]
+        raise DeviceError(f"{device} cannot compute: {reason}") from failure
+    errors = [(a - e).norm() / e.norm() for a, e in zip(actual, expected, strict=True)]
+    error = float(torch.stack(errors).max())
+    if not error <= _ERROR_MAX:  # also NaN
+        raise DeviceError(f"{device} computes wrong results: {error:.0%} off the CPU's")
+    return error
+
+
+@torch.enable_grad()  # type: ignore[no-untyped-call]
+def _trial(device: torch.device) -> list[Tensor]:
+    """Return the output and gradients of a one-layer language model, in the precision of training."""
+    functional, width = nn.functional, 64
+    generator = torch.Generator().manual_seed(0)
+    tokens = torch.randint(width, (2, 1, 32), generator=generator).to(device)
+    drawn = torch.randn(3, width, width, generator=generator) / width**0.5
+    embedding, query, head = weights = [each.to(device).requires_grad_() for each in drawn]
+    with precision(device):
+        x = functional.layer_norm(functional.embedding(tokens, embedding), (width,))
+        x = x + functional.scaled_dot_product_attention(x @ query, x, x, is_causal=True)
+        logits = functional.gelu(x) @ head
+        loss = functional.cross_entropy(logits.flatten(0, 2).float(), tokens.flatten())
+    return [each.detach().float().cpu() for each in (logits, *torch.autograd.grad(loss, weights))]
 
 
 def describe_device(device: str) -> str:
     """Name a device for people."""
     if device == "cpu":
         return device
-    found = torch.cuda.get_device_properties(device)
+    found = _backend().get_device_properties(device)
     return f"{device} ({found.name}, {found.total_memory / 2**30:.0f} GB)"
+
+
+def free_bytes(device: str | torch.device) -> int:
+    """Return what can still be allocated: on a GPU including torch's unused cache, else the host's available memory."""
+    if torch.device(device).type != ACCELERATOR:
+        return int(psutil.virtual_memory().available)
+    backend = _backend()
+    cached = backend.memory_reserved(device) - backend.memory_allocated(device)
+    return int(backend.mem_get_info(device)[0] + cached)
+
+
+def release_cache(device: str | torch.device) -> None:
+    """Free a GPU's unused memory. After running out, call it outside the handler, whose traceback holds tensors."""
+    if torch.device(device).type == ACCELERATOR:
+        gc.collect()
+        _backend().empty_cache()
 
 
 def room_for_more(device: str, room_bytes: int) -> int:
     """Return how much may be kept on a device to save work: of a GPU half of what is free, else what the volunteer gives."""
-    return room_bytes if device == "cpu" else torch.cuda.mem_get_info(device)[0] // 2
+    return room_bytes if device == "cpu" else free_bytes(device) // 2
 
 
 def device_of(module: nn.Module) -> torch.device:
@@ -44,7 +127,10 @@ def device_of(module: nn.Module) -> torch.device:
 
 
 def precision(device: torch.device) -> AbstractContextManager[object]:
-    """Return the context for a forward pass: matrices are multiplied in bfloat16 where that is several times faster."""
-    if device.type == "cuda" and torch.cuda.is_bf16_supported():
-        return torch.autocast("cuda", torch.bfloat16)
+    """Return the context for a forward pass: bfloat16 matrix products on a GPU that has hardware for them."""
+    if (
+        device.type == ACCELERATOR
+        and _backend().get_device_capability(device)[0] >= _BFLOAT16_CAPABILITY
+    ):
+        return torch.autocast(device.type, torch.bfloat16)
     return nullcontext()

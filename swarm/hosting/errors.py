@@ -32,5 +32,9 @@ class ClosedError(Exception):
     """The compute thread is shutting down and takes nothing new."""
 
 
+class StepInterruptedError(ClosedError):
+    """A forward or backward pass was abandoned between two layers, because the node is shutting down."""
+
+
 class DeviceError(Exception):
-    """The device that was asked for is not here."""
+    """The device that was asked for is missing or does not work."""

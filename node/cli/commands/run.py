@@ -69,6 +69,7 @@ _SETTINGS = {
         "schedule_hours": ("HH:MM-HH:MM", "Train only during these hours, e.g. 22:00-07:00."),
         "schedule_on_battery": ("", "Train on battery power."),
         "schedule_idle_load": ("CORES", "Pause while other programs use more cores than this."),
+        "stall_timeout_s": ("SECONDS", "Fail liveness after this long without progress."),
         "drain_s": ("SECONDS", "Timeout for a graceful shutdown."),
         "notices": (
             "PROVIDER",
