@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal, TypeAlias
 
@@ -9,7 +10,7 @@ from murmura.protocols.run.data import TextSpec
 from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
-from murmura.protocols.schema import Range, SchemaError
+from murmura.protocols.schema import Range, SchemaError, Size
 
 Activations: TypeAlias = Literal["exact", "bfloat16", "int8"]
 
@@ -19,7 +20,13 @@ class PipelineSpec:
     """The table as it is written. What follows from it and from `[training]` is a `Pipeline`."""
 
     CAN_START: ClassVar[bool] = True
-    ADDED: ClassVar[tuple[str, ...]] = ("activations", "direct", "rebalance_s")
+    ADDED: ClassVar[tuple[str, ...]] = (
+        "activations",
+        "direct",
+        "rebalance_s",
+        "layers",
+        "weights_sha256",
+    )
 
     stages: Annotated[int, Range(1, 1024)] = 3
     microbatches: Annotated[int, Range(1, 65536)] = 16
@@ -33,6 +40,10 @@ class PipelineSpec:
     stages, and nobody's line carries those of all of them."""
     rebalance_s: Annotated[float, Range(0.0, 86400.0)] = 0.0
     """Members move from stages that are fast to those that hold the run up, each stage once in so many seconds; 0 is never."""
+    layers: Annotated[tuple[Annotated[int, Range(1, 1024)], ...], Size(0, 1024)] = ()
+    """Layers in each stage; empty balances the computation. If set, nodes tell the leader which stages fit their memory."""
+    weights_sha256: Annotated[str, Size(0, 64)] = ""
+    """Hash of the weight files' chunk hashes. If set, a node downloads and verifies only its own stage."""
 
     def check_run(self, run: RunSpec) -> None:
         """Refuse a model that cannot be cut like this, and samples that cannot be dealt out evenly."""
@@ -57,6 +68,19 @@ class PipelineSpec:
             raise SchemaError(
                 "pipeline.stages",
                 f"must be at most model.layers ({model.layers}): each stage has at least one layer",
+            )
+        if self.layers and (len(self.layers), sum(self.layers)) != (self.stages, model.layers):
+            raise SchemaError(
+                "pipeline.layers",
+                f"must have pipeline.stages ({self.stages}) entries that add up to model.layers ({model.layers})",
+            )
+        if self.layers and link is not None:
+            raise SchemaError("pipeline.layers", "cannot be combined with model.link")
+        if self.weights_sha256 and not (
+            isinstance(model, HuggingFaceSpec) and re.fullmatch("[0-9a-f]{64}", self.weights_sha256)
+        ):
+            raise SchemaError(
+                "pipeline.weights_sha256", "must be 64 hex digits, and needs a Hugging Face model"
             )
         sequences, rest = divmod(run.training.batch, self.microbatches)
         if rest or sequences > 4096:
@@ -89,6 +113,7 @@ class Pipeline:
     model: LayeredModelSpec
     data: TextSpec
     optimizer: AdamWSpec
+    layers: tuple[int, ...] = ()
 
 
 def pipeline_of(run: RunSpec) -> Pipeline:
@@ -113,4 +138,5 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         model=model,
         data=data,
         optimizer=optimizer,
+        layers=table.layers,
     )

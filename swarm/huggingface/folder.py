@@ -13,13 +13,18 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.protocols.run.files import NamedFile, digest_of
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run.files import NamedFile, digest_of, list_untrusted
 from murmura.swarm.data.errors import DataError
 
 CONFIG: Final = "config.json"
 GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"
 GGUF_SUFFIX: Final = ".gguf"
+PARTIAL_LIST: Final = "partial.files"
+"""Marks a folder with the weights of some pipeline stages only, and lists the complete model's files."""
+SPARSE_SUFFIX: Final = ".sparse"
+"""Of a weight file with holes, so that no other program loads it."""
 _SMALL: Final = (
     *(CONFIG, TOKENIZER, GENERATION_CONFIG, "tokenizer_config.json"),
     *("special_tokens_map.json", "chat_template.jinja"),
@@ -84,8 +89,19 @@ def weights_among(names: Sequence[str]) -> list[str]:
     return sorted(name for name in names if _WEIGHTS.fullmatch(name))
 
 
-def weight_files(folder: Path, version: int = 2) -> list[Path]:
-    """Return the files that `transformers` would load; in version 1, every shard. Raises DataError."""
+def weight_files(folder: Path, version: int = 2, *, partial: bool = False) -> list[Path]:
+    """Return the files that `transformers` would load; in version 1, every shard. Raises DataError.
+
+    Args:
+      partial: the caller reads only headers or a downloaded stage, so sparse files will do.
+    """
+    if (folder / PARTIAL_LIST).exists():
+        if partial:
+            return sorted(folder.glob(f"*.safetensors{SPARSE_SUFFIX}"))
+        raise DataError(
+            f"{folder} has only the weights of this node's pipeline stage: use a complete copy of the"
+            " model, or run `murmura export --merged PATH` while the nodes are running"
+        )
     if version > 1 and (folder / _SINGLE).is_file():
         return [folder / _SINGLE]
     if version == 1 or not (folder / _INDEX).is_file():
@@ -103,7 +119,7 @@ def weight_files(folder: Path, version: int = 2) -> list[Path]:
 
 def has_weights(folder: Path, version: int = 2) -> bool:
     """Tell whether a model folder has weights, or only says how the model is built."""
-    return bool(weight_files(folder, version))
+    return bool(weight_files(folder, version, partial=True))
 
 
 def is_model_file(name: str, version: int) -> bool:
@@ -120,7 +136,8 @@ def small_files_among(names: Sequence[str]) -> list[str]:
 
 def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile, ...]:
     """Return the files of a folder if they are those that a run names. Raises DataError."""
-    files = files_in(folder, version)
+    is_partial = (folder / PARTIAL_LIST).exists()
+    files = _partial_files(folder, sha256) if is_partial else files_in(folder, version)
     found = digest_of(files)
     if found != sha256:
         raise DataError(
@@ -128,6 +145,20 @@ def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile,
             " point the `model` setting (`murmura run --model DIR`) at the run's own, with the same config, tokenizer and weights"
         )
     return files
+
+
+def is_weight_file(name: str) -> bool:
+    """Tell whether an entry of a run's list of model files holds weights."""
+    return bool(_SHARD.fullmatch(name))
+
+
+def _partial_files(folder: Path, sha256: str) -> tuple[NamedFile, ...]:
+    """Hash all but the weights, whose chunks are verified whenever a stage is built."""
+    try:
+        listed = list_untrusted((folder / PARTIAL_LIST).read_bytes(), sha256)
+        return tuple(f if is_weight_file(f.name) else _hashed(folder / f.name) for f in listed)
+    except (OSError, RemoteProtocolError) as error:
+        raise DataError(f"{folder} is damaged: delete it to download it again ({error})") from error
 
 
 def read_json(path: Path) -> dict[str, Any]:

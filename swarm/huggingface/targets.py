@@ -38,13 +38,13 @@ def check_targets(model: HuggingFaceSpec) -> None:
         add_adapters(network, model.lora)
 
 
-def check_stage_targets(model: HuggingFaceSpec, stages: int) -> None:
+def check_stage_targets(model: HuggingFaceSpec, stages: int, layers: tuple[int, ...] = ()) -> None:
     """Refuse targets that leave a pipeline stage with nothing to train. Raises DataError."""
     if model.lora is None or stages == 1:
         return
     for stage in range(stages):
         with torch.device("meta"):
-            cut = cut_for(model, stages=stages, stage=stage)
+            cut = cut_for(model, stages=stages, stage=stage, layers=layers)
             add_stage_adapters(cut_network(_network(model), cut).network, model.lora, cut)
 
 

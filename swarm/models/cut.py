@@ -1,11 +1,13 @@
-"""How a model is cut in stages: contiguous runs of layers, as even as they can be."""
+"""How a model is cut in stages: contiguous runs of layers, even or sized for given machines."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from murmura.protocols.errors import LocalProtocolError
-from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import LayeredModelSpec
 
 
@@ -21,8 +23,59 @@ class Cut:
     """Holds the head and the loss."""
 
 
-def cut_for(model: LayeredModelSpec, *, stages: int, stage: int) -> Cut:
-    """Return the layers of one stage of a run's model."""
+def stage_cut(run: RunSpec, stage: int) -> Cut:
+    """Return one stage of a pipeline run."""
+    pipeline = pipeline_of(run)
+    return cut_for(pipeline.model, stages=pipeline.stages, stage=stage, layers=pipeline.layers)
+
+
+def even_layers(model: LayeredModelSpec, stages: int) -> tuple[int, ...]:
+    """Return the `pipeline.layers` that balances the computation."""
+    return tuple(len(cut_for(model, stages=stages, stage=stage).layers) for stage in range(stages))
+
+
+def layers_for_memory(
+    layers: int, memory_bytes: Sequence[int], cost: Callable[[Cut], int]
+) -> tuple[int, ...]:
+    """Return the `pipeline.layers` that minimizes the highest memory utilization (Cephalo, arXiv:2411.01075).
+
+    Args:
+      memory_bytes: of one machine per stage, in the order of the stages.
+      cost: bytes that a node needs for a stage; grows with the number of layers.
+    Raises:
+      ValueError: no cut fits these machines.
+    """
+    stages = len(memory_bytes)
+    if not 1 <= stages <= layers or min(memory_bytes) <= 0:
+        raise ValueError(f"{layers} layers need 1 to {layers} machines, each with some memory")
+    counts = [1] * stages
+
+    def needed(stage: int, more: int = 0) -> int:
+        start = sum(counts[:stage])
+        return cost(
+            Cut(range(start, start + counts[stage] + more), stage == 0, stage == stages - 1)
+        )
+
+    for _ in range(layers - stages):
+        counts[min(range(stages), key=lambda stage: needed(stage, 1) / memory_bytes[stage])] += 1
+    for stage, available in enumerate(memory_bytes):
+        if needed(stage) > available:
+            raise ValueError(
+                f"the model does not fit these machines: in the best cut, stage {stage} needs"
+                f" {needed(stage) >> 20:,} MB and its machine has {available >> 20:,} MB"
+            )
+    return tuple(counts)
+
+
+def cut_for(model: LayeredModelSpec, *, stages: int, stage: int, layers: Sequence[int] = ()) -> Cut:
+    """Return the layers of one stage of a run's model.
+
+    Args:
+      layers: the run's `pipeline.layers`.
+    """
+    if layers:
+        start = sum(layers[:stage])
+        return Cut(range(start, start + layers[stage]), stage == 0, stage == stages - 1)
     if not isinstance(model, HuggingFaceSpec):
         return cut_of(layers=model.layers, stages=stages, stage=stage)
     # What a matrix costs goes by its numbers, so the output of a small model costs as much as several layers.

@@ -8,7 +8,7 @@ volunteer has installed under the entry-point group `murmura.models`. Such an en
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from importlib.metadata import entry_points
 from typing import Final, TypeAlias, cast
 
@@ -54,9 +54,11 @@ class UnknownModelError(Exception):
     """The run names a kind of model that is not installed here."""
 
 
-def build_stage(spec: LayeredModelSpec, stages: int, stage: int, seed: int) -> StageModule:
+def build_stage(
+    spec: LayeredModelSpec, stages: int, stage: int, seed: int, layers: Sequence[int] = ()
+) -> StageModule:
     """Build one stage with its initial weights. Raises UnknownModelError, and DataError where its files cannot be used."""
-    return _builder(spec.kind)(spec, cut_for(spec, stages=stages, stage=stage), seed)
+    return _builder(spec.kind)(spec, cut_for(spec, stages=stages, stage=stage, layers=layers), seed)
 
 
 def _builder(kind: str) -> BuildStage:

@@ -55,7 +55,7 @@ def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
         from murmura.swarm.huggingface.targets import check_stage_targets
 
         check_loss_in_pipeline(open_config(Path(run.model.folder).expanduser()))
-        check_stage_targets(run.model, pipeline.stages)
+        check_stage_targets(run.model, pipeline.stages, pipeline.layers)
     batching = Batching(
         seed=run.seed,
         context=pipeline.model.context,

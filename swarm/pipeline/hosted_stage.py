@@ -69,7 +69,7 @@ class HostedStage(HostedModule):
         self.is_first = stage == 0
         pipeline = pipeline_of(run)
         self.is_last = stage == pipeline.stages - 1
-        module = build_stage(pipeline.model, pipeline.stages, stage, run.seed)
+        module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
 
     @property

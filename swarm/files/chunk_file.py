@@ -1,0 +1,70 @@
+"""A file that is read and written by the chunks of a manifest, without holding it in memory."""
+
+from __future__ import annotations
+
+import hashlib
+import mmap
+import os
+import tempfile
+import weakref
+from collections.abc import Iterable
+from pathlib import Path
+
+from murmura.swarm.hosting.progress import advance
+from murmura.swarm.state.manifest import Manifest
+
+
+class ChunkFile:
+    """A target for `ChunkFetch`. Chunks that were never reserved take no disk space. Methods raise OSError.
+
+    Args:
+      descriptor: closed with the last reference to this object, so no thread can outlive it.
+    """
+
+    def __init__(self, descriptor: int, manifest: Manifest) -> None:
+        self.descriptor = descriptor
+        self.manifest = manifest
+        self._byte_count = manifest.byte_count
+        weakref.finalize(self, os.close, descriptor)
+        if os.fstat(descriptor).st_size != self._byte_count:
+            os.ftruncate(descriptor, self._byte_count)
+
+    @classmethod
+    def at(cls, path: Path, manifest: Manifest) -> ChunkFile:
+        """Open or create a file, keeping its contents."""
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return cls(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), manifest)
+
+    @classmethod
+    def temporary(cls, folder: Path | None, manifest: Manifest) -> ChunkFile:
+        """Create a file without a name, which even a crash does not leave behind."""
+        with tempfile.TemporaryFile(dir=folder) as file:
+            return cls(os.dup(file.fileno()), manifest)
+
+    def reserve(self, chunks: Iterable[int]) -> None:
+        """Allocate disk space before `chunk` is written: a mapping that runs out of it kills the process."""
+        for index in chunks:
+            os.posix_fallocate(self.descriptor, *self._extent(index))
+
+    def chunk(self, index: int) -> memoryview:
+        """Map one chunk, for as long as the result is referenced."""
+        start, size = self._extent(index)
+        lead = start % mmap.ALLOCATIONGRANULARITY
+        return memoryview(mmap.mmap(self.descriptor, lead + size, offset=start - lead))[lead:]
+
+    def read(self, index: int) -> bytes:
+        start, size = self._extent(index)
+        return os.pread(self.descriptor, size, start)
+
+    def missing(self, chunks: Iterable[int]) -> list[int]:
+        """Return which of these chunks do not have their hash yet."""
+        found = []
+        for index in chunks:
+            if hashlib.sha256(self.read(index)).digest() != self.manifest.chunks[index]:
+                found.append(index)
+            advance()
+        return found
+
+    def _extent(self, index: int) -> tuple[int, int]:
+        start = index * self.manifest.chunk_bytes
+        return start, min(self.manifest.chunk_bytes, self._byte_count - start)

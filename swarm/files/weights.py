@@ -1,0 +1,91 @@
+"""Which bytes of a model's weight files a pipeline stage needs, and the hash that verifies them."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Collection, Iterable
+from pathlib import Path
+from typing import Final
+
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.files.manifests import manifest_of
+from murmura.swarm.huggingface.folder import files_in, is_weight_file
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.state.manifest import Manifest
+
+PREFIX_BYTES: Final = 8
+"""A safetensors file begins with the length of its header."""
+_HEADER_BYTES_MAX: Final = 100_000_000
+_LAYER: Final = re.compile(r"(?:\w+\.)?(?:layers|h|blocks)\.([0-9]{1,4})\.")
+_EMBEDDING: Final = re.compile(r"(?:\w+\.)?(?:embed_tokens|wte|embed_in|word_embeddings)\.weight")
+_OUTPUTS: Final = frozenset({"lm_head.weight", "embed_out.weight"})
+
+
+def weights_digest(folder: Path, version: int = 2) -> str:
+    """Return a model's `pipeline.weights_sha256`; empty if it has no weights. Raises DataError."""
+    manifests = []
+    for file in files_in(folder, version):
+        if not is_weight_file(file.name):
+            continue
+        try:
+            manifest = manifest_of(folder / file.name, file.sha256)
+        except OSError as error:
+            raise DataError(f"cannot read {folder / file.name}: {error.strerror}") from error
+        if manifest is None:
+            raise DataError(f"{folder / file.name} changed while it was read")
+        manifests.append(manifest)
+    return manifests_digest(manifests) if manifests else ""
+
+
+def manifests_digest(manifests: Iterable[Manifest]) -> str:
+    """Hash the manifests of the weight files, in the order of the files' names."""
+    return hashlib.sha256(b"".join(manifest.root for manifest in manifests)).hexdigest()
+
+
+def header_span(path: Path) -> range:
+    """Return where a safetensors file has its header. Raises DataError, OSError."""
+    with path.open("rb") as file:
+        length = int.from_bytes(file.read(PREFIX_BYTES), "little")
+    if length > min(_HEADER_BYTES_MAX, path.stat().st_size - PREFIX_BYTES):
+        raise DataError(f"{path.name} is not a safetensors file")
+    return range(PREFIX_BYTES, PREFIX_BYTES + length)
+
+
+def tensor_spans(path: Path) -> dict[str, range]:
+    """Return where a safetensors file has each tensor. Raises DataError, OSError."""
+    header, size = header_span(path), path.stat().st_size
+    with path.open("rb") as file:
+        file.seek(header.start)
+        raw = file.read(len(header))
+    spans = {}
+    try:
+        for name, entry in json.loads(raw).items():
+            if name != "__metadata__":
+                start, stop = entry["data_offsets"]
+                spans[name] = range(header.stop + start, header.stop + stop)
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
+        raise DataError(f"{path.name} has an invalid safetensors header") from error
+    if not all(header.stop <= span.start <= span.stop <= size for span in spans.values()):
+        raise DataError(f"{path.name} lists tensors outside the file")
+    return spans
+
+
+def stage_tensors(names: Collection[str], cut: Cut, *, tied: bool) -> set[str]:
+    """Return the stored tensors that a stage may read: all that are not known to belong to another.
+
+    Args:
+      tied: the source model may use its embedding as its output.
+    """
+    shares_embedding = tied or _OUTPUTS.isdisjoint(names)
+    shares_output = not any(_EMBEDDING.fullmatch(name) for name in names)
+
+    def is_needed(name: str) -> bool:
+        if layer := _LAYER.match(name):
+            return int(layer[1]) in cut.layers
+        if _EMBEDDING.fullmatch(name):
+            return cut.is_first or (cut.is_last and shares_embedding)
+        return name not in _OUTPUTS or cut.is_last or (cut.is_first and shares_output)
+
+    return set(filter(is_needed, names))
