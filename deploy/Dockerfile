@@ -3,6 +3,7 @@ FROM python:3.11-slim-bookworm AS build
 
 # Another index that has torch without CUDA makes the image some gigabytes smaller; see deploy/README.md.
 ARG PIP_EXTRA_INDEX_URL=""
+ARG EXTRAS="huggingface quantization"
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 RUN python -m venv /opt/murmura
@@ -11,7 +12,8 @@ WORKDIR /src
 
 # What is installed from elsewhere changes less often than our own code, and is kept as a layer of its own.
 COPY pyproject.toml constraints.txt ./
-RUN python -c "import tomllib; print(*tomllib.load(open('pyproject.toml', 'rb'))['project']['dependencies'], sep='\n')" > wanted.txt \
+RUN python -c "import sys, tomllib; project = tomllib.load(open('pyproject.toml', 'rb'))['project']; \
+print(*project['dependencies'], *(each for extra in sys.argv[1].split() for each in project['optional-dependencies'][extra]), sep='\n')" "$EXTRAS" > wanted.txt \
     && pip install -c constraints.txt -r wanted.txt
 
 COPY README.md ./
@@ -34,6 +36,7 @@ RUN useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin
 COPY --from=build /opt/murmura /opt/murmura
 ENV PATH=/opt/murmura/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
+    HF_HOME=/var/lib/murmura/huggingface \
     MURMURA_STATE_DIR=/var/lib/murmura/node \
     MURMURA_RUNTIME_DIR=/run/murmura/node \
     MURMURA_LISTEN=/ip4/0.0.0.0/tcp/4001

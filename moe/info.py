@@ -69,6 +69,7 @@ INFO: Final = ModeInfo(
         *("experts_adopted", "experts_lost", "steps_failed", "staleness", "search_p50_ms"),
         *("search_p95_ms", "call_p50_ms", "call_p95_ms", "waiting_for"),
     ),
+    takes_device=True,
     measure="murmura.moe.measure:measure",
     metrics=(
         Metric(key="experts", help="Experts of the run."),

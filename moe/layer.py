@@ -102,9 +102,12 @@ class RemoteMixtureOfExperts(nn.Module):
         rows = x.reshape(-1, x.shape[-1])  # (R, C)
         groups, size = self._groups(x, rows)  # (G, C); R = G * size
         scores, uids = self._scores(groups)  # (G, N)
-        calls, answered = self._ask(rows.detach(), size, scores.detach(), uids)
+        # Calls stay on the CPU, also in the graph. Autograd has one thread per GPU: if it waited
+        # for answers, an expert on the same GPU could never compute its own backward pass.
+        sent, scores = (each.to("cpu", self.gate.keys.weight.dtype) for each in (rows, scores))
+        calls, answered = self._ask(sent.detach(), size, scores.detach(), uids)
         weights = scores.masked_fill(~answered, -torch.inf).softmax(dim=1)  # (G, N)
-        return _combine(self._network, rows, calls, weights, self.stats).view(x.shape)
+        return _combine(self._network, sent, calls, weights, self.stats).to(x).view(x.shape)
 
     def _groups(self, x: Tensor, rows: Tensor) -> tuple[Tensor, int]:
         if self.route == "token" or x.dim() < 3:

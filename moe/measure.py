@@ -11,6 +11,7 @@ import torch
 from murmura.moe.model import build_feed_forward
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
+from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.measuring import Measured, rate
 
@@ -18,21 +19,23 @@ ROWS: Final = 256
 """Of one call: a few samples' worth, as gates send them."""
 
 
-def measure(run: RunSpec, path: str, seconds: float) -> Iterator[Measured]:
+def measure(run: RunSpec, path: str, seconds: float, device: str = "cpu") -> Iterator[Measured]:
     """Yield the rows a second of one expert, forward and backward. Needs no data."""
-    yield Measured("one expert", rows_per_s(run, seconds), "rows/s")
+    yield Measured("one expert", rows_per_s(run, seconds, find_device(device)), "rows/s")
 
 
-def rows_per_s(run: RunSpec, seconds: float) -> float:
+def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
     """Return the rows a second of one expert, forward and backward, measured for so long on this thread."""
     model, spec = run.model, run.settings(MoeSpec)
     assert isinstance(model, ByteTransformerSpec)
     uid = next(iter(spec.uids(model.layers)))
-    hosted = HostedModule(build_feed_forward(model, spec, uid, run.seed), run.optimizer)
+    hosted = HostedModule(
+        build_feed_forward(model, spec, uid, run.seed), run.optimizer, device=device
+    )
     x = torch.randn(ROWS, model.width).to(hosted.flat.dtype)
 
     def call() -> object:
-        leaf = x.clone().requires_grad_()
+        leaf = x.to(device, copy=True).requires_grad_()
         y = hosted.module(leaf)
         return hosted.differentiate(y, torch.ones_like(y), [leaf], count=1)
 

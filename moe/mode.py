@@ -49,6 +49,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
 from murmura.swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.pace import Pace
@@ -112,6 +113,7 @@ class MoeMode:
         self._own = OwnModel(
             context.keeper, TRUNK, steps=context.run.training.steps, unix_s=context.unix_s
         )
+        self._device = "cpu"
         self._resources: Resources | None = None
         self._final_trainers = 0
         """How many trainers there were at this node's last step, itself included."""
@@ -157,8 +159,11 @@ class MoeMode:
         founds = await self._context.founding()
         await self._store_inventory(None)
         self._resources = resources
+        self._device = await resources.compute.run_own(_open_device, resources.compute.device)
         if self._capacity and not self._spec.experts_per_node:
-            measured = await resources.compute.run_own(rows_per_s, self._run, _MEASURED_S)
+            measured = await resources.compute.run_own(
+                rows_per_s, self._run, _MEASURED_S, self._device
+            )
             if self._context.is_relayed(self._context.me):
                 measured /= RELAYED_FACTOR
             self._capacity = min(self._capacity, experts_in_a_second(self._run, measured))
@@ -251,6 +256,7 @@ class MoeMode:
             optimizer=self._run.optimizer,
             row=(self._model.width,),
             capacity=self._capacity,
+            device=self._device,
             left=self._experts_left.set,
             initial=self._initial_expert,
         )
@@ -348,7 +354,7 @@ class MoeMode:
     def _new_learner(self, task: MoeTask, before: Models | None) -> Learner:
         """Build the learner; one that was started again goes on from its own trunk. On the trunk's thread."""
         batches = task.batches(0, salt=bytes(self._context.me))
-        learner = Learner(self._run, task, batches, seed=self._run.seed)
+        learner = Learner(self._run, task, batches, seed=self._run.seed, device=self._device)
         if before is not None:
             learner.load(before.learner.hosted.snapshot(), trained=before.learner.trained)
         return learner
@@ -566,6 +572,13 @@ def _capacity(model: ByteTransformerSpec, spec: MoeSpec) -> int:
     """Return how many experts a quarter of this machine's memory has room for."""
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return max(1, int(_MEMORY_SHARE * memory_bytes / (_expert_bytes(model, spec) * _COPIES)))
+
+
+def _open_device(wanted: str) -> str:
+    """On the compute thread. Raises DeviceError."""
+    device = find_device(wanted)
+    log.info("computes on %s", describe_device(device))
+    return device
 
 
 def _expert_bytes(model: ByteTransformerSpec, spec: MoeSpec) -> int:

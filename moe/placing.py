@@ -149,6 +149,7 @@ class ExpertPlacing:
         optimizer: OptimizerSpec,
         row: Sequence[int],
         capacity: int,
+        device: str = "cpu",
         left: Callable[[], None],
         initial: Callable[[ExpertUID], Awaitable[Mapping[str, Tensor] | None]] = _no_state,
     ) -> None:
@@ -162,6 +163,7 @@ class ExpertPlacing:
         self._known = frozenset(self._uids)
         self._make = make
         self._optimizer = optimizer
+        self._device = device
         self._row = row
         self._left = left
         self._initial = initial
@@ -382,7 +384,12 @@ class ExpertPlacing:
     def build(self, uid: ExpertUID, generation: int, state: Mapping[str, Tensor] | None) -> Expert:
         """Build an expert. On the compute thread."""
         expert = build_expert(
-            uid, self._make(uid), self._optimizer, row=self._row, generation=generation
+            uid,
+            self._make(uid),
+            self._optimizer,
+            row=self._row,
+            generation=generation,
+            device=self._device,
         )
         if state is not None:
             expert.hosted.load(state)
@@ -391,7 +398,7 @@ class ExpertPlacing:
     def _template(self) -> dict[str, TensorSpec]:
         """Describe an expert's state; all of a run have the same shapes."""
         expert = self.build(self._uids[0], 1, None)
-        return expected_specs(expert.hosted.snapshot())
+        return expected_specs(expert.hosted.state())
 
     async def _adopt(
         self, uid: ExpertUID, generation: int, offer: SnapshotOffer, donors: Sequence[PeerID]

@@ -283,7 +283,9 @@ class ReplicaPlacing:
         flat = expert.hosted.flat.detach()
         if not torch.linalg.vector_norm(theirs) <= NORM_FACTOR * torch.linalg.vector_norm(flat):
             raise RemoteProtocolError("a replica's parameters are not finite, or far too large")
-        return expert.hosted.blend(theirs, share=share) if share else flat.clone()
+        return (
+            expert.hosted.blend(theirs, share=share).cpu() if share else flat.to("cpu", copy=True)
+        )
 
     # --- as a replica ---
 
@@ -356,7 +358,7 @@ class ReplicaPlacing:
 
 
 def _flat_and_rows(expert: Expert) -> tuple[Tensor, int]:
-    return expert.hosted.flat.detach().clone(), expert.stats.backward_rows
+    return expert.hosted.flat.detach().to("cpu", copy=True), expert.stats.backward_rows
 
 
 def _flat_untrusted(wires: Sequence[WireTensor], expert: Expert) -> Tensor:

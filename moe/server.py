@@ -5,11 +5,13 @@ Rules:
 - Forward keeps nothing. Backward computes the forward again on the inputs that come with it, and the optimizer steps at once
   after each backward batch: gradients are stale by the steps since the forward pass, which is measured, and bounded.
 - What one peer sends cannot spoil another's answer: a batch that is not finite is computed again, each request alone.
+- Requests and answers are on the CPU. A batch that does not fit the device is computed in parts, and still makes one step.
 - A request that knows a newer generation of an expert makes its host look whether it has been replaced (`protocols.moe.placement`).
 """
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -38,11 +40,14 @@ from murmura.protocols.run import OptimizerSpec
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.device import release_cache
 from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
-from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.finite import norm, require_finite
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.optimizers import MakeOptimizer
 from murmura.swarm.tensors.wire import from_wire, spec_of, to_wire
+
+log = logging.getLogger(__name__)
 
 ROWS_MAX: Final = 1 << 16
 """In one request."""
@@ -90,6 +95,8 @@ class Expert:
     replica: bool = False
     """Another node hosts it; we answer for it as well."""
     stats: ExpertStats = field(default_factory=ExpertStats)
+    rows_max: int | None = None
+    """Rows computed together, once the device has run out of memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,19 +299,23 @@ class ExpertServer:
 
     def _step(self, expert: Expert, items: Sequence[_Item]) -> Sequence[Tensor]:
         hosted, stats = expert.hosted, expert.stats
-        x = _joined([item.x for item in items]).detach().requires_grad_()
+        x = _joined([item.x for item in items])
         grad_y = _joined([item.grad_y for item in items if item.grad_y is not None])
-        y = hosted.module(x)
         count = len(items) if hosted.weights else 0
-        (grad_x,) = hosted.differentiate(y, grad_y, [x], count=count)
+
+        def differentiate(rows: Tensor, gradients: Tensor) -> Tensor:
+            rows = rows.detach().requires_grad_()
+            return hosted.differentiate(hosted.module(rows), gradients, [rows], count=count)[0]
+
+        grad_x = _within_memory(expert, differentiate, x, grad_y)
         if count:
             gradient = hosted.gradient()
             if count > 1:
                 gradient.div_(count)
             if self._clip_norm:
-                norm = float(torch.linalg.vector_norm(gradient))
-                if norm > self._clip_norm:
-                    gradient.mul_(self._clip_norm / norm)
+                length = norm(gradient)
+                if length > self._clip_norm:
+                    gradient.mul_(self._clip_norm / length)
             hosted.apply(gradient, rate=self._rate(hosted.version))
         stats.steps += 1
         stats.joined += len(items)
@@ -344,7 +355,7 @@ def _timed(
 @torch.no_grad()
 def _forward(expert: Expert, items: Sequence[_Item]) -> _Results:
     hosted = expert.hosted
-    y = hosted.module(_joined([item.x for item in items]))
+    y = _within_memory(expert, hosted.module, _joined([item.x for item in items]))
     try:
         require_finite(y)
     except NonFiniteError as error:
@@ -356,6 +367,31 @@ def _forward(expert: Expert, items: Sequence[_Item]) -> _Results:
         outcome.Value((part, hosted.version))
         for part in torch.split(y, [len(item.x) for item in items])
     ]
+
+
+def _within_memory(expert: Expert, compute: Callable[..., Tensor], *inputs: Tensor) -> Tensor:
+    """Compute rows on the expert's device, in parts that fit. Raises BusyError if a single row does not."""
+    hosted, total = expert.hosted, len(inputs[0])
+    rows = min(total, expert.rows_max or total)
+    while True:
+        parts = zip(*(tensor.split(rows) for tensor in inputs), strict=True)
+        try:
+            results = [compute(*(each.to(hosted.device) for each in part)).cpu() for part in parts]
+        except torch.OutOfMemoryError:
+            log.warning(
+                "out of memory: expert=%s rows=%d device=%s", expert.uid, rows, hosted.device
+            )
+        except Exception:
+            hosted.reset_gradient()  # of the earlier parts
+            raise
+        else:
+            if rows < total:
+                expert.rows_max = rows
+            return _joined(results)
+        hosted.reset_gradient()
+        release_cache(hosted.device)
+        if not (rows := rows // 2):
+            raise BusyError("the device is out of memory")
 
 
 def _whose_fault(item: _Item, error: NonFiniteError) -> Exception:

@@ -16,6 +16,7 @@ from murmura.moe.network import ExpertNetwork
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.swarm.corpus.opening import RunText
+from murmura.swarm.hosting.progress import check_interrupt
 from murmura.swarm.learner.sample import Sample
 from murmura.swarm.learner.task import Batch, TextTask
 
@@ -66,6 +67,7 @@ class MoeTask(TextTask):
                 if time.monotonic() > give_up_s:
                     raise
                 log.warning("step tried again: reason=%s", error)
+                check_interrupt()
                 time.sleep(_PAUSE_S)
                 continue
             if module.training:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol, runtime_checkable
@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, runtime_checkable
 import trio
 
 from murmura.protocols.errors import ProtocolError
+from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import Progress
 
 log = logging.getLogger(__name__)
@@ -58,12 +59,19 @@ class Trains(Protocol):
 
     @property
     def task_seconds(self) -> float:
-        """How long its threads have been at one task, 0 when at none: one that hangs is not to be fed by a watchdog."""
+        """How long its threads have been at one task, 0 when at none."""
         ...
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write one safetensors file and return facts about it (step, parameters, bytes). Raises NodeError."""
         ...
+
+
+@runtime_checkable
+class Computes(Protocol):
+    """A service with compute threads, whose progress decides liveness."""
+
+    def activities(self) -> Sequence[Activity]: ...
 
 
 @dataclass(slots=True)
@@ -124,12 +132,25 @@ class ServiceGroup:
             failures = 1 if trio.current_time() - began_s > STEADY_S else failures + 1
             await trio.sleep(backoff_s(failures, self._rng))
 
-    async def drain(self, deadline_s: float) -> None:
-        """Drain all of them at once; one that fails or is late does not hold up the others."""
-        with trio.move_on_after(deadline_s):
+    async def drain(
+        self, deadline_s: float, wait: Callable[[float], Awaitable[None]] = trio.sleep
+    ) -> None:
+        """Drain all of them at once; one that fails or is late does not hold up the others.
+
+        Args:
+          wait: takes `deadline_s`, and returns when the time is up.
+        """
+
+        async def expire() -> None:
+            await wait(deadline_s)
+            timer.cancel_scope.cancel()
+
+        async with trio.open_nursery() as timer:
+            timer.start_soon(expire)
             async with trio.open_nursery() as nursery:
                 for member in self._members:
                     nursery.start_soon(_drain, member.service, deadline_s)
+            timer.cancel_scope.cancel()
 
 
 def backoff_s(failures: int, rng: random.Random) -> float:

@@ -2,12 +2,14 @@
 
 Healthy is a run that is complete, a node that leaves, its first minute of training, a run that rests for a reason that is in
 order (it waits for the peers it wants to begin with), and a step lately: within a minute, or ten times what steps take.
+A long step counts for as long as its layers advance.
 Everything else is unhealthy, with its reason. It is for people and scripts; a watchdog asks only whether the process turns:
 a minority that waits for its majority must not be killed.
 """
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections import deque
 from dataclasses import dataclass
@@ -27,6 +29,8 @@ class Facts:
     complete: bool = False
     leaving: bool = False
     resting: bool = False
+    computing: bool = False
+    """A long step or evaluation is making progress."""
     waiting_for: str | None = None
 
 
@@ -39,6 +43,7 @@ class Health:
         self._step: int | None = None
         self._seconds: deque[float] = deque(maxlen=_STEPS_KEPT)
         """What the last steps took."""
+        self._computed_s = -math.inf
         self._facts = Facts(step=None)
 
     def observe(self, now_s: float, facts: Facts) -> None:
@@ -54,6 +59,8 @@ class Health:
             self._since_s = now_s
         self._step = facts.step if facts.step is not None else self._step
         self._facts = facts
+        if facts.computing:
+            self._computed_s = now_s
 
     def problem(self, now_s: float) -> str | None:
         """Say why a person should look; None while all is well."""
@@ -61,7 +68,7 @@ class Health:
         if self._since_s is None or facts.complete or facts.leaving or facts.resting:
             return None
         waited_s = now_s - self._since_s
-        if waited_s <= self.patience_s:
+        if min(waited_s, now_s - self._computed_s) <= self.patience_s:
             return None
         what = "no step" if self._step else "no first step"
         why = f": waits for {facts.waiting_for}" if facts.waiting_for else ""

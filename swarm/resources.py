@@ -32,10 +32,18 @@ class Resources:
     """Threads that a mode has started besides, so that one that hangs is seen."""
 
     @property
+    def threads(self) -> tuple[ComputeThread, ...]:
+        return self.compute, self.codec, *self.more
+
+    def interrupt(self, after_s: float = 0.0) -> None:
+        """From now on, end any step or evaluation that has run for `after_s` at its next layer."""
+        for thread in self.threads:
+            thread.interrupt(after_s)
+
+    @property
     def task_seconds(self) -> float:
         """How long the longest of what the threads are at has taken so far."""
-        threads = (self.compute, self.codec, *self.more)
-        return max(thread.task_seconds for thread in threads)
+        return max(thread.task_seconds for thread in self.threads)
 
 
 @asynccontextmanager
@@ -87,7 +95,17 @@ async def open_resources(
             lulls=lulls,
         )
         await nursery.start(caller.run)
+        resources = Resources(caller, compute, codec)
+        nursery.start_soon(_interrupt_when_cancelled, resources)
         try:
-            yield Resources(caller, compute, codec)
+            yield resources
         finally:
             nursery.cancel_scope.cancel()
+
+
+async def _interrupt_when_cancelled(resources: Resources) -> None:
+    """A cancelled caller waits for its running task, so that task has to end."""
+    try:
+        await trio.sleep_forever()
+    finally:
+        resources.interrupt()

@@ -52,11 +52,11 @@ groups:
           summary: "{{ $labels.instance }} finds {{ $value }} of the experts"
           action: "`murmura experts`; is there room for them on the nodes that are left?"
       - alert: MurmuraTaskHangs
-        expr: murmura_task_seconds > 60
+        expr: murmura_stalled_seconds > 60
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "a thread of {{ $labels.instance }} has been at one task for {{ $value | humanizeDuration }}"
+          summary: "a thread of {{ $labels.instance }} has made no progress for {{ $value | humanizeDuration }}"
           action: "look at the device and its driver; after 180 s the supervisor starts the node again"
       - alert: MurmuraServiceFails
         expr: increase(murmura_service_restarts_total[15m]) > 3

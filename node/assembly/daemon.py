@@ -14,7 +14,7 @@ import os
 import random
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, NoReturn, TypeAlias
@@ -52,6 +52,7 @@ from murmura.node.host.limits import (
 from murmura.node.host.paths import Paths
 from murmura.node.host.systemd import Supervisor
 from murmura.node.life.notices import Notices, cloud_of
+from murmura.node.life.overtime import Overtime
 from murmura.node.life.pausing import PausingService
 from murmura.node.life.state import NodeLife
 from murmura.node.p2pd.relay import Relay
@@ -162,10 +163,11 @@ async def serve(
         first=startup.membership.first,
         drain_s=config.drain_s,
     )
+    overtime = Overtime(config.stall_timeout_s, supervisor.extend)
     node: Node | None = None
     async with trio.open_nursery() as infrastructure:
         if opened is None:
-            await infrastructure.start(watch_signals, life, config.drain_s)
+            await infrastructure.start(watch_signals, life, config.drain_s, overtime.wait)
         infrastructure.start_soon(_cancel_when_leaving, life, infrastructure.cancel_scope)
         rng = random.Random()  # jitter only: nothing that peers must agree on is drawn from it
         async with (
@@ -173,6 +175,7 @@ async def serve(
             connect(config, paths, startup.identity, rng) as network,
         ):
             node = assemble(startup, life, network, rng)
+            node.overtime = overtime
             punching = Punching(node)
             await serve_public(node, punching)
             await node.relay.start()
@@ -334,18 +337,22 @@ async def _work(
         if not node.life.starts_again:
             supervisor.stopping(node.life.drain_s)
         began_s = trio.current_time()
-        await node.services.drain(node.life.drain_s)
+        await node.services.drain(node.life.drain_s, node.overtime.wait)
         log.info("drained: after_s=%.2f", trio.current_time() - began_s)
         services.cancel_scope.cancel()
 
 
 async def watch_signals(
-    life: NodeLife, drain_s: float, *, task_status: Any = trio.TASK_STATUS_IGNORED
+    life: NodeLife,
+    drain_s: float,
+    wait: Callable[[float], Awaitable[None]] = trio.sleep,
+    *,
+    task_status: Any = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """The first SIGTERM or SIGINT drains, the next one leaves at once.
 
     One that finds a drain which a notice or a command has begun leaves it no more than `drain_s`: whoever sends it (a kubelet,
-    systemd) allows no more.
+    systemd) allows no more. `wait` measures that time, and may extend it.
 
     So does SIGHUP, of a terminal that is closed, unless nohup has us ignore it; it often comes twice, so it only drains.
     """
@@ -366,12 +373,14 @@ async def watch_signals(
                     life.leave(f"{name} again")
                 else:
                     log.info("%s: %g s are left", name, drain_s)
-                    nursery.start_soon(_leave_after, life, drain_s, name)
+                    nursery.start_soon(_leave_after, life, drain_s, name, wait)
                 signalled = True
 
 
-async def _leave_after(life: NodeLife, seconds: float, name: str) -> None:
-    await trio.sleep(seconds)
+async def _leave_after(
+    life: NodeLife, seconds: float, name: str, wait: Callable[[float], Awaitable[None]]
+) -> None:
+    await wait(seconds)
     life.leave(f"{name} {seconds:g} s ago")
 
 

@@ -13,7 +13,7 @@ from murmura.node.assembly.status import one_line, unhealthy_reasons
 from murmura.node.host.files import leave_deleted_folder
 from murmura.node.host.limits import usage
 from murmura.node.host.systemd import Supervisor
-from murmura.protocols.health import Facts
+from murmura.protocols.health import GRACE_S, Facts
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +39,7 @@ async def watch_health(node: Node) -> None:
                 complete=progress.steps is not None and progress.step == progress.steps,
                 leaving=not node.life.takes_work,
                 resting=progress.resting,
+                computing=node.long_task() is not None and node.stalled_seconds() < GRACE_S,
                 waiting_for=progress.waiting_for,
             )
             node.health.observe(trio.current_time(), facts)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.node.assembly.node import Node
+from murmura.node.host.config import NodeConfig
 from murmura.protocols.life import LifeState
 
-TASK_S_MAX: Final = 180.0
-"""For one task of a thread that computes. Peers wait some seconds for one; a node at nice 19 on a busy machine takes a
-minute; a device that hangs never ends."""
+TASK_S_MAX: Final = NodeConfig().stall_timeout_s
+"""The default limit for a compute task without progress."""
 
 WAITS_S: Final = 300.0
 """For the others, with its peers there and its own work done, before a node counts as ready all the same. Sooner, the next
@@ -22,9 +22,9 @@ node of a rollout could go while this one has not fetched yet what only the two 
 
 def alive_problem(node: Node) -> str:
     """Return why this process should be ended and started again, or nothing."""
-    seconds = node.task_seconds
-    if seconds > TASK_S_MAX:
-        return f"the compute thread has been at one task for {seconds:.0f} s"
+    seconds = node.stalled_seconds()
+    if seconds > node.config.stall_timeout_s:
+        return f"the compute thread has made no progress for {seconds:.0f} s"
     return ""
 
 

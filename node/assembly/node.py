@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import secrets
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
@@ -19,6 +19,7 @@ from murmura.node.host.limits import MemoryLimit, Usage
 from murmura.node.host.paths import Paths
 from murmura.node.life.duplicate import DuplicateWatch
 from murmura.node.life.introductions import Introductions
+from murmura.node.life.overtime import Overtime
 from murmura.node.life.pausing import PausingService
 from murmura.node.life.state import NodeLife
 from murmura.node.p2pd.relay import Relay
@@ -26,7 +27,7 @@ from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
 from murmura.node.security.banning import Banning
 from murmura.node.security.guests import Guests
-from murmura.node.services import ServiceGroup, Trains
+from murmura.node.services import Computes, ServiceGroup, Trains
 from murmura.protocols.duplicate import Start
 from murmura.protocols.health import Health
 from murmura.protocols.ids import PeerID
@@ -35,10 +36,13 @@ from murmura.protocols.reach import Reach, Way
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls.lulls import Lulls
 from murmura.swarm.files.giving import GivenFiles
+from murmura.swarm.hosting.progress import Activity, TaskProgress
 from murmura.swarm.mode import Progress
 
 if TYPE_CHECKING:
     from murmura.swarm.calls import Caller, Guard, Rates
+
+_LONG_TASK_S: Final = 2.0
 
 
 class ReportsStatus(Protocol):
@@ -116,6 +120,7 @@ class Node:
     """Those of the connected who know that we are a member: they relay for no others."""
     reach: Reach = field(default_factory=Reach)
     """Whether others can dial this node."""
+    overtime: Overtime = field(default_factory=Overtime)
     pace: Pace = field(default_factory=Pace)
     http: ReportsStatus | None = None
     """Metrics, health and the page, where the settings want them."""
@@ -171,6 +176,19 @@ class Node:
             if isinstance(member.service, Trains):
                 return member.service.task_seconds
         return 0.0
+
+    def _activities(self) -> list[Activity]:
+        services = (member.service for member in self.services.members)
+        return [each for s in services if isinstance(s, Computes) for each in s.activities()]
+
+    def stalled_seconds(self) -> float:
+        """Return the longest time that a running compute task has gone without progress."""
+        return max((each.stalled_seconds() for each in self._activities()), default=0.0)
+
+    def long_task(self) -> TaskProgress | None:
+        """Return the position of a step or evaluation that takes long enough to be worth showing."""
+        tasks = (each.progress for each in self._activities())
+        return next((task for task in tasks if task and task.seconds >= _LONG_TASK_S), None)
 
     @property
     def trains(self) -> bool:

@@ -6,6 +6,7 @@ node is busy with.
 
 from __future__ import annotations
 
+import dataclasses
 import os
 from collections.abc import Iterator
 from typing import Any, Final
@@ -47,6 +48,7 @@ def build_status(node: Node, *, now_unix_s: float) -> dict[str, Any]:
         },
         "life": _life(node, now_unix_s),
         "run": _run(node),
+        "computing": _computing(node),
         "network": {
             "peers": node.life.snapshot.peers,
             "names": {str(peer): name for peer, name in node.names.items()},
@@ -148,7 +150,13 @@ def _life(node: Node, now_unix_s: float) -> dict[str, Any]:
         "reason": snapshot.reason,
         "since": utc_text(now_unix_s - since_seconds),
         "since_seconds": round(since_seconds, 1),
+        "saving": node.overtime.is_saving(),
     }
+
+
+def _computing(node: Node) -> dict[str, Any] | None:
+    task = node.long_task()
+    return None if task is None else dataclasses.asdict(task) | {"seconds": round(task.seconds, 1)}
 
 
 def _run(node: Node) -> dict[str, Any]:
@@ -174,6 +182,7 @@ def _resources(node: Node) -> dict[str, Any]:
         "loop_lag_p99_ms": round(lag.p99_ms, 3),
         "loop_lag_max_ms": round(lag.max_ms, 3),
         "loop_lag_samples": lag.samples,
+        "stalled_seconds": round(node.stalled_seconds(), 1),
         "task_seconds": round(node.task_seconds, 1),
     }
 

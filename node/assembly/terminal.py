@@ -106,6 +106,8 @@ async def show(node: Node) -> None:
             if begun
             else f"not training yet: {shown(node.life.snapshot.reason)}"
         )
+        if (task := node.long_task()) is not None:
+            line += f" · {task}"
         if line != last:
             _say(line)
         last, pause_s = line, min(PAUSE_MAX_S, 1.5 * pause_s)

@@ -31,6 +31,7 @@ from murmura.protocols.run import RunSpec, ScriptExpertsSpec
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import ExportRefusedError, Judging, Mode, Progress, RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
@@ -42,7 +43,9 @@ log = logging.getLogger(__name__)
 
 _MONITOR_S: Final = 1.0
 _LAST_CHECKPOINT_S: Final = 4.0
-"""Of a drain's time, at most: some GB on a disk of today. One cut short leaves the checkpoint before it."""
+"""Of a drain's time, at most. A checkpoint that needs longer gets overtime."""
+_STEP_SHARE: Final = 0.25
+"""A step that takes more than this share of a drain's time is interrupted."""
 
 
 def build_services(node: Node) -> Iterable[Service]:
@@ -222,13 +225,18 @@ class TrainingService:
     async def drain(self, deadline_s: float) -> None:
         """Let the mode hand over, then write what this node still holds: what others have is worth less."""
         self._node.checkpoints.leave_with(self._mode.parts())
+        if self._resources is not None:
+            self._resources.interrupt(_STEP_SHARE * deadline_s)
         try:
             await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
         finally:  # a hand-over that fails costs nothing that could be written
             if self._resources is not None:
                 self._record_divergence(self.progress())
-                parts = self._mode.parts()
-                await self._node.checkpoints.save_last(parts, self._resources.compute)
+                self._resources.interrupt()
+                parts, compute = self._mode.parts(), self._resources.compute
+                await self._node.overtime.cover(
+                    partial(self._node.checkpoints.save_last, parts, compute)
+                )
 
     def progress(self) -> Progress:
         """Say how training goes; O(1)."""
@@ -245,6 +253,10 @@ class TrainingService:
     @property
     def task_seconds(self) -> float:
         return self._resources.task_seconds if self._resources is not None else 0.0
+
+    def activities(self) -> list[Activity]:
+        threads = self._resources.threads if self._resources is not None else ()
+        return [thread.activity for thread in threads]
 
     def status(self) -> dict[str, Any]:
         """Return the mode's section: the facts that all modes have, then its own."""

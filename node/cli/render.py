@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Mapping
+from dataclasses import fields
 from typing import Any, Final
 
 import click
@@ -11,6 +12,7 @@ import click
 from murmura.node.modes import MODES
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.shown import duration, shown_all
+from murmura.swarm.hosting.progress import TaskProgress
 
 _NAMED_MAX: Final = 8
 _SUPERVISION: Final = ("up", "restarts", "last_error")
@@ -37,6 +39,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     node, life, run, network = report["node"], report["life"], report["run"], report["network"]
     section = section_of(report)
     yield f"training   {_training(report, section)}"
+    if computing := report.get("computing"):
+        yield f"computing  {TaskProgress(*(computing[f.name] for f in fields(TaskProgress)))}"
     if (good := _loss(section)) is not None:
         yield f"loss       {good}"
     if speed := _speed(section):

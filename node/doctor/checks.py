@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.from_outside import from_outside
-from murmura.node.doctor.gpu import find_gpus
+from murmura.node.doctor.gpu import find_gpus, verify_gpus
 from murmura.node.doctor.reachability import (
     connected_addresses,
     dials,
@@ -61,6 +61,8 @@ def examine(effective: Effective) -> Iterator[Finding]:
     yield _try("transport", lambda: str(find_p2pd()))
     yield _try("torch", _torch)
     yield find_gpus()
+    if config.device != "cpu":
+        yield from verify_gpus()
     yield _versions()
     status = running_node(paths)
     if status is not None:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import importlib.util
+import json
 import re
+import subprocess
+import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +16,9 @@ from murmura.node.doctor.finding import Finding
 _DRIVER: Final = Path("/proc/driver/nvidia/gpus")
 _MODEL: Final = re.compile(r"^Model:\s*(\S.*)$", re.MULTILINE)
 _BUILT_FOR: Final = re.compile(r"^(cuda|hip)\b.*=\s*['\"]", re.MULTILINE)
+_CHECK: Final = (sys.executable, "-P", "-m", "murmura.node.doctor.gpu_check")
+_CHECK_S: Final = 120.0
+HINT: Final = "install a driver and a PyTorch build that support this GPU (see pytorch.org), or use --device cpu"
 
 
 def find_gpus(driver: Path = _DRIVER, torch_version: str | None = None) -> Finding:
@@ -28,7 +35,33 @@ def find_gpus(driver: Path = _DRIVER, torch_version: str | None = None) -> Findi
     if version and not _BUILT_FOR.search(version):
         line = "see pytorch.org to install a CUDA build"
         return Finding("gpu", True, f"{names}, not used: this PyTorch build is CPU-only; {line}")
-    return Finding("gpu", True, f"{names}; used for training, except in moe mode")
+    return Finding("gpu", True, f"{names}; used for training if it passes the check")
+
+
+def verify_gpus(
+    driver: Path = _DRIVER,
+    torch_version: str | None = None,
+    *,
+    command: Sequence[str] = _CHECK,
+    timeout_s: float = _CHECK_S,
+) -> list[Finding]:
+    """Compare each GPU's results with the CPU's. Starts nothing without a GPU, or with a CPU-only torch."""
+    version = _torch_version() if torch_version is None else torch_version
+    if not (any(driver.glob("*/information")) and _BUILT_FOR.search(version)):
+        return []
+    try:
+        done = subprocess.run(
+            command, capture_output=True, errors="replace", timeout=timeout_s, check=True
+        )
+        return [Finding(**each) for each in json.loads(done.stdout.strip().rpartition("\n")[2])]
+    except subprocess.TimeoutExpired:
+        problem = f"did not finish within {timeout_s:g} s"
+    except subprocess.CalledProcessError as error:
+        last = error.stderr.strip().rpartition("\n")[2]
+        problem = f"crashed: {last or f'exit status {error.returncode}'}"
+    except (OSError, ValueError) as error:
+        problem = f"gave no result: {error}"
+    return [Finding("gpu check", False, f"the test computation {problem}", HINT)]
 
 
 def _model(path: Path) -> str:

@@ -29,6 +29,10 @@ class Supervisor:
         """We drain; do not kill us before the deadline and a little."""
         self._notify(f"STOPPING=1\nEXTEND_TIMEOUT_USEC={int((deadline_s + 5) * 1_000_000)}")
 
+    def extend(self, seconds: float) -> None:
+        """Ask for this much more time to stop, counted from now."""
+        self._notify(f"EXTEND_TIMEOUT_USEC={int(seconds * 1_000_000)}")
+
     def alive(self) -> None:
         """Feed WatchdogSec; called by the heartbeat, while the event loop and the threads that compute turn."""
         self._notify("WATCHDOG=1")

@@ -77,6 +77,12 @@ _NODE: Final = (
         "How long the threads that compute have been at one task.",
         unit=Unit.SECONDS,
     ),
+    _Figure(
+        "stalled_seconds",
+        ("resources", "stalled_seconds"),
+        "How long a running compute task has made no progress.",
+        unit=Unit.SECONDS,
+    ),
     _Figure("checkpoints", ("services", "checkpoints", "count"), "Checkpoints on disk."),
     _Figure(
         "checkpoint_age_seconds",

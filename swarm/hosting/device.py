@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import gc
 import logging
-from contextlib import AbstractContextManager, nullcontext
+import os
+from contextlib import AbstractContextManager, nullcontext, suppress
+from pathlib import Path
 from typing import Any, Final
 
-import psutil
 import torch
 from torch import Tensor, nn
 
@@ -103,10 +104,18 @@ def describe_device(device: str) -> str:
 def free_bytes(device: str | torch.device) -> int:
     """Return what can still be allocated: on a GPU including torch's unused cache, else the host's available memory."""
     if torch.device(device).type != ACCELERATOR:
-        return int(psutil.virtual_memory().available)
+        return _host_free_bytes()
     backend = _backend()
     cached = backend.memory_reserved(device) - backend.memory_allocated(device)
     return int(backend.mem_get_info(device)[0] + cached)
+
+
+def _host_free_bytes() -> int:
+    with suppress(OSError):
+        for line in Path("/proc/meminfo").read_text("ascii").splitlines():
+            if line.startswith("MemAvailable:"):
+                return int(line.split()[1]) << 10
+    return os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def release_cache(device: str | torch.device) -> None:

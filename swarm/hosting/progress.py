@@ -15,6 +15,7 @@ from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
+from murmura.protocols.shown import duration
 from murmura.swarm.hosting.errors import StepInterruptedError
 
 if TYPE_CHECKING:
@@ -37,6 +38,12 @@ class TaskProgress:
     layer: int
     """Counted from 1."""
     layers: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.direction} pass, layer {self.layer} of {self.layers} "
+            f"({self.layers_computed:,} computed in {duration(self.seconds)})"
+        )
 
 
 class Activity:

@@ -68,3 +68,11 @@ def test_the_linter_finds_nothing() -> None:
         [HADOLINT, str(DOCKERFILE)], capture_output=True, text=True, timeout=PATIENCE_S, check=False
     )
     assert (shown.returncode, shown.stdout) == (0, "")
+
+
+def test_the_image_installs_hugging_face_and_quantization() -> None:
+    text = DOCKERFILE.read_text().replace("\\\n", "")
+    (extras,) = re.findall(r'ARG EXTRAS="(.*)"', text)
+    (code,) = re.findall(r'python -c "(.*)" "\$EXTRAS" > wanted.txt', text)
+    wanted = subprocess.check_output([sys.executable, "-c", code, extras], cwd=ROOT, text=True)
+    assert {"torch", "transformers", "bitsandbytes"} <= set(re.findall(r"(?m)^[\w-]+", wanted))

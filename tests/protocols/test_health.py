@@ -73,3 +73,12 @@ def test_what_has_waited_to_begin_gets_its_minute_then() -> None:
     health.observe(1000.0, Facts(step=0))
     assert health.problem(1050.0) is None
     assert health.problem(1070.0) is not None
+
+
+def test_a_long_step_is_healthy_while_it_advances() -> None:
+    health = Health()
+    for now_s in range(1001):
+        health.observe(now_s, Facts(step=0, computing=True))
+        assert health.problem(now_s) is None
+    health.observe(1061, Facts(step=0))
+    assert health.problem(1061) == "no first step for 1061 s"

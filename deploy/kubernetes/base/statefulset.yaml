@@ -18,8 +18,8 @@ spec:
       labels:
         app.kubernetes.io/name: murmura
     spec:
-      # SIGTERM drains, so there is no preStop: drain_s, 5 s to save and leave, and a margin.
-      terminationGracePeriodSeconds: 40
+      # SIGTERM drains, so there is no preStop: drain_s, then time to write tens of GB. A pod exits as soon as it is done.
+      terminationGracePeriodSeconds: 600
       # A Service named murmura would set MURMURA_ variables.
       enableServiceLinks: false
       automountServiceAccountToken: false

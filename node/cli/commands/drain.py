@@ -18,6 +18,7 @@ from murmura.protocols.shown import shown
 DEADLINE_S_MAX = 3600.0
 """The daemon takes no longer ones."""
 _NUMBER = re.compile(r"\d+")
+_SAVING = "draining: writing the last checkpoint"
 _POLL_S = 0.2
 _MARGIN_S = 10.0
 """What a daemon may need beyond its deadline to save and to stop its children."""
@@ -87,7 +88,10 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
     said = {""}
     while (elapsed_s := time.monotonic() - began_s) < timeout_s:
         try:
-            waiting = waits_for(client.call("status"))
+            report = client.call("status")
+            waiting = waits_for(report)
+            if report["life"].get("saving"):
+                timeout_s = max(timeout_s, round(elapsed_s) + _MARGIN_S)
         except ControlError:
             waiting = ""
         except NotRunningError:
@@ -95,9 +99,10 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
         if (phrase := _NUMBER.sub("", waiting)) not in said:  # numbers that count down are no news
             said.add(phrase)
             # On stderr: what this command is asked for is that the node is gone.
-            click.echo(
-                f"{shown(waiting)} (at most {max(0.0, drain_s - elapsed_s):.0f} s)", err=True
+            limit = (
+                "" if waiting == _SAVING else f" (at most {max(0.0, drain_s - elapsed_s):.0f} s)"
             )
+            click.echo(f"{shown(waiting)}{limit}", err=True)
         time.sleep(_POLL_S)
     raise NodeError(
         f"the node is still running after {timeout_s:g} s",
@@ -109,6 +114,8 @@ def waits_for(report: dict[str, Any]) -> str:
     """Say what a draining node waits for, from its status; empty when it only takes down what it is made of."""
     if report["life"]["state"] != "draining":
         return ""
+    if report["life"].get("saving"):
+        return _SAVING
     mode = report["run"]["mode"] or ""
     reason = info_of(mode).waits_for(report["services"].get(mode, {})) if mode in MODES else ""
     return f"draining: {reason}" if reason else ""

@@ -6,6 +6,7 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -75,6 +76,10 @@ class Training:
         return {"stage": 1, "step": 41}
 
     task_seconds = 0.0
+    stalled_s = 0.0
+
+    def activities(self) -> list[Any]:
+        return [SimpleNamespace(stalled_seconds=lambda: self.stalled_s, progress=None)]
 
     def progress(self) -> Progress:
         return Progress(in_run=True, role="stage 1", step=41)
@@ -234,7 +239,7 @@ def test_http_is_served_from_ready_until_the_node_has_left(tmp_path: Path) -> No
         training.node.life.has_state("pipeline", "has it")
         assert (await get(port, "/readyz")).status == 200
         assert "murmura_step 41.0" in (await get(port, "/metrics")).text
-        training.task_seconds = 999.0
+        training.stalled_s = 999.0
         assert (await get(port, "/healthz")).status == 503
         await scene.ask("drain")
         assert (await get(port, "/readyz")).status == 503

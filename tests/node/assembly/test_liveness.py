@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,8 +27,12 @@ class Computing:
     """A service whose threads have been at one task for as long as the test says."""
 
     name = "pipeline"
-    task_seconds = 0.0
     waiting_for: str | None = "2 of 3 members to come back"
+    task_seconds = 0.0
+    stalled_s = 0.0
+
+    def activities(self) -> list[Any]:
+        return [SimpleNamespace(stalled_seconds=lambda: self.stalled_s, progress=None)]
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -61,14 +66,15 @@ def test_the_watchdog_starves_while_a_task_hangs_and_not_while_the_run_waits(
         async with open_world(tmp_path) as world:
             node: Node = await world.node(run=world.run_file())
             service, watchdog = Computing(), Watchdog()
+            service.task_seconds = 10 * TASK_S_MAX  # long, but making progress
             world.nursery.start_soon(node.services.keep_running, service)
             world.nursery.start_soon(beat, node, watchdog)
             await trio.sleep(10 * MEASURE_EVERY_S + 1)
             assert watchdog.fed == 11  # though the run has been waiting for a majority all the time
-            service.task_seconds = TASK_S_MAX + 1
+            service.stalled_s = TASK_S_MAX + 1
             await trio.sleep(10 * MEASURE_EVERY_S)
             assert watchdog.fed == 11
-            assert alive_problem(node) == "the compute thread has been at one task for 181 s"
+            assert alive_problem(node) == "the compute thread has made no progress for 181 s"
             assert alive_problem(node) in build_status(node, now_unix_s=1.0)["unhealthy_reasons"]
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -25,6 +25,7 @@ STATUS: dict[str, Any] = {
         "state": "isolated",
         "reason": "no peer for 31 s",
         "since": "2026-08-23T10:14:00.000Z",
+        "saving": False,
         "since_seconds": 62.1,
     },
     "run": {
@@ -34,6 +35,7 @@ STATUS: dict[str, Any] = {
         "private": True,
         "seconds_left": 3600,
     },
+    "computing": None,
     "network": {
         "peers": 0,
         "names": {},
@@ -62,6 +64,7 @@ STATUS: dict[str, Any] = {
         "loop_lag_p99_ms": 3.2,
         "loop_lag_max_ms": 5.0,
         "loop_lag_samples": 600,
+        "stalled_seconds": 0.0,
         "task_seconds": 0.0,
     },
     "limits": {

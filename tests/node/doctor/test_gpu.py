@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.doctor.gpu import find_gpus
+from murmura.node.doctor.gpu import find_gpus, verify_gpus
 
 CUDA = "__version__ = '2.13.0'\ncuda: Optional[str] = '13.0'\nhip: Optional[str] = None\n"
 ROCM = "__version__ = '2.13.0'\ncuda: Optional[str] = None\nhip: Optional[str] = '6.4'\n"
@@ -37,3 +37,26 @@ def test_torch_for_the_processor_alone_is_named(tmp_path: Path) -> None:
     finding = find_gpus(driver(tmp_path, "NVIDIA RTX 3060"), CPU)
     assert finding.ok
     assert "NVIDIA RTX 3060, not used" in finding.detail
+
+
+def test_nothing_is_started_without_a_usable_gpu(tmp_path: Path) -> None:
+    assert verify_gpus(tmp_path, CUDA, command=["false"]) == []
+    assert verify_gpus(driver(tmp_path, "NVIDIA H200"), CPU, command=["false"]) == []
+
+
+@pytest.mark.parametrize(
+    ("command", "timeout_s", "message"),
+    [
+        (["false"], 60, "crashed: exit status 1"),
+        (["true"], 60, "no result"),
+        (["sleep", "60"], 0.1, "did not finish"),
+    ],
+)
+def test_a_check_that_crashes_or_hangs_is_reported(
+    tmp_path: Path, command: list[str], timeout_s: float, message: str
+) -> None:
+    (finding,) = verify_gpus(
+        driver(tmp_path, "NVIDIA H200"), CUDA, command=command, timeout_s=timeout_s
+    )
+    assert not finding.ok
+    assert message in finding.detail

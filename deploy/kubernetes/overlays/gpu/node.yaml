@@ -18,7 +18,15 @@ spec:
           resources:
             requests:
               cpu: "2"
-              memory: 8Gi
+              memory: 24Gi
             limits:
-              memory: 16Gi
+              memory: 48Gi
               nvidia.com/gpu: "1"
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: ["ReadWriteOnce"]
+        resources:
+          requests:
+            storage: 200Gi

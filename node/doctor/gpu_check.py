@@ -1,0 +1,36 @@
+"""Compares each GPU with the CPU. Runs in a child process of `murmura doctor`, because a GPU can hang or crash it."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import sys
+
+from murmura.node.doctor.finding import Finding
+from murmura.node.doctor.gpu import HINT
+from murmura.swarm.hosting.device import check_device, describe_device, gpus
+from murmura.swarm.hosting.errors import DeviceError
+
+
+def check_gpus() -> list[Finding]:
+    """Return one finding per GPU."""
+    missing = Finding("gpu check", False, "the driver lists a GPU, but PyTorch finds none", HINT)
+    return [_check(device) for device in gpus()] or [missing]
+
+
+def _check(device: str) -> Finding:
+    try:
+        error = check_device(device)
+    except DeviceError as failure:
+        return Finding("gpu check", False, str(failure), HINT)
+    detail = f"{describe_device(device)} matches the CPU (relative error {error:.1e})"
+    return Finding("gpu check", True, detail)
+
+
+def main() -> None:
+    """Print the findings as one line of JSON."""
+    sys.stdout.write(json.dumps([dataclasses.asdict(found) for found in check_gpus()]) + "\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,179 @@
+"""A simulated accelerator, `card:0`: real numbers in host memory, with the rules of a GPU.
+
+It refuses mixed devices, CPU generators and `.numpy()`, has limited memory, and runs backward passes on an autograd thread.
+It has no CUDA kernels, autocast or streams, and torch aborts if a backward hook raises on a device written in Python.
+Importing this module makes it the process's GPU for good (through torch's
+PrivateUse1 slot), so only child processes import it.
+"""
+
+from __future__ import annotations
+
+import weakref
+from dataclasses import dataclass
+from functools import partial
+from types import SimpleNamespace
+
+import torch
+from torch.utils import backend_registration
+from torch.utils._pytree import tree_leaves, tree_map
+
+from murmura.swarm.hosting import device
+
+
+@dataclass
+class State:
+    """What tests set and read. Sizes are in bytes."""
+
+    capacity: int = 8 << 30
+    allocation_max: int = 8 << 30
+    """Larger allocations fail although memory is free, as they do when it is fragmented."""
+    capability: tuple[int, int] = (7, 5)
+    has_kernels: bool = True
+    product_factor: float = 1.0
+    """Multiplies every matrix product."""
+    used: int = 0
+    peak: int = 0
+    refused: int = 0
+    products: int = 0
+
+    def reset(self) -> None:
+        self.__init__(used=self.used, peak=self.used)
+
+    def allocate(self, size: int) -> None:
+        if size > min(self.allocation_max, self.capacity - self.used):
+            self.refused += 1
+            raise torch.OutOfMemoryError(f"card out of memory: {size} wanted, {self.used} in use")
+        self.used += size
+        self.peak = max(self.peak, self.used)
+
+    def free(self, size: int) -> None:
+        self.used -= size
+
+
+state = State()
+
+
+class _Backend(backend_registration._DummyBackendModule):
+    """`torch.card`: the part of `torch.cuda` that Murmura and torch use."""
+
+    def get_amp_supported_dtype(self):
+        return [torch.bfloat16]
+
+    def get_device_capability(self, device):
+        return state.capability
+
+    def get_device_properties(self, device):
+        return SimpleNamespace(name="simulated", total_memory=state.capacity)
+
+    def mem_get_info(self, device):
+        return state.capacity - state.used, state.capacity
+
+    def memory_allocated(self, device):
+        return state.used
+
+    memory_reserved = memory_allocated
+
+    def set_device(self, device):
+        assert torch.device(device) == CARD
+
+    def empty_cache(self):
+        """Nothing is cached."""
+
+
+backend_registration._setup_privateuseone_for_python_backend("card", _Backend())
+device.ACCELERATOR = "card"
+NAME = "card:0"
+CARD, CPU, aten = torch.device(NAME), torch.device("cpu"), torch.ops.aten
+_CPU_KERNEL = torch._C.DispatchKeySet(torch._C.DispatchKey.CPU)
+
+
+def _on_card(value):
+    return isinstance(value, torch.Tensor) and value.device == CARD
+
+
+def _as_card(tensor, into=None):
+    """Return a host tensor's memory as a tensor on the card."""
+    host = tensor.untyped_storage()
+    state.allocate(host.nbytes())
+    weakref.finalize(host, state.free, host.nbytes())
+    storage = torch._C._construct_storage_from_data_pointer(host.data_ptr(), CARD, host.nbytes())
+    storage.host = host
+    made = torch._C._acc.create_empty_tensor((0,), tensor.dtype) if into is None else into
+    aten.set_.source_Storage_storage_offset.redispatch(
+        _CPU_KERNEL, made, storage, tensor.storage_offset(), tensor.shape, tensor.stride()
+    )
+    return made
+
+
+def _as_host(value):
+    """Return an operator's argument as a CPU kernel takes it, sharing its memory."""
+    if isinstance(value, torch.device):
+        return CPU
+    if not _on_card(value):
+        return value
+    if not value.numel():
+        return torch.empty(value.shape, dtype=value.dtype, device=CPU)
+    return torch.empty(0, dtype=value.dtype, device=CPU).set_(
+        value.untyped_storage().host, value.storage_offset(), value.shape, value.stride()
+    )
+
+
+def _require_one_device(name, args, kwargs):
+    """As on CUDA, only scalars and the indices of a tensor on the card may be on the host."""
+    indices = args[1] if name in ("index", "_index_put_impl_") else ()
+    for value in tree_leaves((args, kwargs)):
+        on_host = isinstance(value, torch.Tensor) and not _on_card(value) and value.dim()
+        if isinstance(value, torch.Generator) or (on_host and all(value is not i for i in indices)):
+            raise RuntimeError(f"{name}: expected all tensors on one device, found card:0 and cpu")
+
+
+def _compute(op, *args, **kwargs):
+    name = op.overloadpacket.__name__
+    if not state.has_kernels:
+        raise RuntimeError("no kernel image is available for execution on the device\nDetails.")
+    _require_one_device(name, args, kwargs)
+    given = {}
+
+    def down(value):
+        host = _as_host(value)
+        given[id(host)] = value, host
+        return host
+
+    def up(value):
+        if not isinstance(value, torch.Tensor):
+            return value
+        if id(value) not in given:
+            return _as_card(value)
+        own = given[id(value)][0]
+        return own if own.shape == value.shape else _as_card(value, own)
+
+    if name == "convolution_overrideable":
+        op = aten.convolution.default
+    elif name == "convolution_backward_overrideable":
+        op, args = aten.convolution_backward.default, (*args[:3], [args[0].size(1)], *args[3:])
+    result = op(*tree_map(down, args), **tree_map(down, kwargs))
+    if name in ("mm", "addmm", "bmm"):
+        state.products += 1
+        result.mul_(state.product_factor)
+    return tree_map(up, result)
+
+
+def _copy(source, target, non_blocking=False):
+    _as_host(target).copy_(_as_host(source))
+    return target
+
+
+_fallback, _kernels = torch.library.Library("_", "IMPL"), torch.library.Library("aten", "IMPL")
+_fallback.fallback(_compute, "PrivateUse1")
+_kernels.impl("_copy_from", _copy, "PrivateUse1")
+for _name in ("view", "as_strided", "_reshape_alias", "unfold", "view_as_real", "view_as_complex"):
+    _kernels.impl(
+        _name, partial(getattr(aten, _name).default.redispatch, _CPU_KERNEL), "PrivateUse1"
+    )
+for _name in (
+    "convolution_overrideable",
+    "convolution_backward_overrideable",
+    "native_layer_norm",
+    "native_group_norm",
+):
+    _kernels.impl(_name, partial(_compute, getattr(aten, _name).default), "PrivateUse1")

@@ -1,0 +1,75 @@
+"""Choosing and checking a GPU, and progress on autograd's device thread."""
+
+from __future__ import annotations
+
+import math
+import threading
+
+import pytest
+import torch
+from torch import nn
+
+from murmura.node.doctor.gpu_check import check_gpus
+from murmura.swarm.hosting.device import find_device, free_bytes, precision
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.progress import Activity, watch_layers
+from tests.devices.card import CARD, NAME
+
+
+def test_the_simulation_has_the_rules_of_a_gpu(card):
+    before = free_bytes(CARD)
+    x = torch.ones(256, device=CARD)
+    assert free_bytes(CARD) == before - 1024
+    with pytest.raises(RuntimeError, match="device"):
+        x + torch.ones(256)
+    with pytest.raises(TypeError):
+        x.numpy()
+    card.capacity = card.used
+    with pytest.raises(torch.OutOfMemoryError):
+        x.clone()
+
+
+def test_a_working_gpu_is_used(card):
+    assert find_device("auto") == find_device("cuda") == NAME
+    (finding,) = check_gpus()
+    assert finding.ok
+    assert finding.detail.startswith("card:0 (simulated, 8 GB) matches the CPU")
+
+
+@pytest.mark.parametrize(
+    ("fault", "value", "message"),
+    [
+        ("has_kernels", False, "cannot compute: no kernel image"),
+        ("capacity", 0, "cannot compute: card out of memory"),
+        ("product_factor", 1.05, "wrong results"),
+        ("product_factor", math.nan, "wrong results"),
+    ],
+)
+def test_a_faulty_gpu_is_reported_and_not_used(card, caplog, fault, value, message):
+    setattr(card, fault, value)
+    assert find_device("auto") == "cpu"
+    assert message in caplog.text
+    with pytest.raises(DeviceError, match=message):
+        find_device("cuda")
+    (finding,) = check_gpus()
+    assert not finding.ok
+    assert message in finding.detail
+
+
+@pytest.mark.parametrize(("capability", "enabled"), [((7, 5), False), ((8, 0), True)])
+def test_bfloat16_needs_hardware_support(card, capability, enabled):
+    card.capability = capability
+    with precision(CARD):
+        assert torch.is_autocast_enabled("card") == enabled
+
+
+def test_a_backward_pass_is_followed_on_the_device_thread(card):
+    model = nn.Sequential(nn.Linear(2, 2), nn.Linear(2, 2)).to(CARD)
+    watch_layers(model)
+    activity, threads = Activity(), []
+    with activity:
+        y = model(torch.ones(1, 2, device=CARD))
+        y.register_hook(lambda _: threads.append(threading.get_ident()))
+        y.sum().backward()
+        assert threads[0] != threading.get_ident()
+        assert activity.progress.layers_computed == 4

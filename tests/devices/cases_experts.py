@@ -1,0 +1,70 @@
+"""Experts and their mixture layer on the simulated accelerator."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import torch
+import trio
+
+from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.protocols.moe.messages import Backward, Stepped
+from tests.devices.card import NAME
+from tests.moe.nodes import GRID, SGD, WIDTH, expert_of, in_thread, nodes, until_known
+from tests.moe.test_server import FORWARD, UID, ask, refused, rows
+
+
+async def host_on(node, device, uid=UID):
+    return await node.peer.host(uid, partial(expert_of, uid), SGD, row=(WIDTH,), device=device)
+
+
+def test_a_layer_and_its_experts_can_share_a_gpu(card):
+    def differentiate(network, device):
+        torch.manual_seed(0)
+        layer = RemoteMixtureOfExperts(network, GRID, WIDTH, k=2).to(device)
+        x = rows().to(device).requires_grad_()
+        y = layer(x)
+        assert y.device == x.device
+        (y.square().sum() + layer.balance).backward()
+        assert not layer.stats.gradients_missing
+        return y.detach().cpu(), x.grad.cpu(), layer.gate.keys.weight.grad.cpu()
+
+    async def main(device):
+        async with nodes(2) as (_, both):
+            for index, uid in enumerate(GRID.uids()):
+                await host_on(both[index % 2], device, uid)
+            await until_known(both[0], len(GRID))
+            return await in_thread(differentiate, both[0].peer.network, device)
+
+    torch.testing.assert_close(trio.run(main, NAME), trio.run(main, "cpu"))
+
+
+@pytest.mark.parametrize("backward", [False, True])
+def test_rows_that_do_not_fit_are_computed_in_parts_with_the_same_result(card, backward):
+    x = rows(200)
+    call = (Backward(str(UID), 1, 0), x, rows(200, seed=2)) if backward else (FORWARD, x)
+
+    async def main(device):
+        async with nodes(2) as (_, (asker, host)):
+            expert = await host_on(host, device)
+            card.capacity = card.used + x.nbytes
+            said, answer = await ask(asker, host, *call)
+            assert said.version == int(backward)
+            return answer, expert.hosted.parameters()
+
+    torch.testing.assert_close(trio.run(main, NAME), trio.run(main, "cpu"))
+    assert card.refused
+
+
+def test_a_full_gpu_answers_busy_until_there_is_room(card):
+    async def main():
+        async with nodes(2) as (_, (asker, host)):
+            await host_on(host, NAME)
+            call = Backward(str(UID), 1, 0), rows(), rows()
+            card.allocation_max = 0
+            assert await refused(asker, host, *call) == "busy"
+            card.reset()
+            assert (await ask(asker, host, *call))[0] == Stepped(1, 1)
+
+    trio.run(main)

@@ -1,0 +1,60 @@
+"""Hugging Face models on the simulated accelerator, and the memory that resuming takes."""
+
+from __future__ import annotations
+
+import gc
+
+import pytest
+import torch
+
+from murmura.node.run.file import read_run_file
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from tests.devices.card import NAME
+from tests.node.test_huggingface import write_run
+from tests.swarm.huggingface.folders import make_folder
+
+
+@pytest.fixture(scope="module", params=[0, 4], ids=["full", "lora"])
+def learner_on(request, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("run")
+    make_folder(folder / "model")
+    run = read_run_file(write_run(folder, "collective", rank=request.param))
+    task = open_task(run, kept_in=folder)
+    return lambda device: Learner(run, task, task.batches(0, salt=b""), seed=1, device=device)
+
+
+def test_training_and_evaluation_match_the_cpu(card, learner_on):
+    def losses(learner):
+        return learner.train_batch().loss, learner.train_batch().loss, learner.evaluate().loss
+
+    assert losses(learner_on(NAME)) == pytest.approx(losses(learner_on("cpu")), rel=1e-4)
+    assert card.products
+
+
+@pytest.mark.parametrize("learner_on", [0], indirect=True)
+def test_text_is_generated(card, learner_on):
+    assert learner_on(NAME).evaluate(writes=True).sample.text
+
+
+def test_training_recovers_when_another_program_takes_memory(card, learner_on):
+    learner, reference = learner_on(NAME), learner_on("cpu")
+    learner.train_batch()
+    reference.train_batch()
+    card.capacity = card.used + (card.peak - card.used) * 2 // 3
+    assert learner.train_batch().loss == pytest.approx(reference.train_batch().loss, rel=1e-4)
+    assert card.refused
+
+
+def test_snapshot_rollback_and_resume_need_no_second_copy(card, learner_on):
+    learner = learner_on(NAME)
+    initial = learner.flat.detach().cpu()
+    learner.train_batch()
+    gc.collect()
+    card.capacity = card.used + initial.nbytes // 2
+    trained, saved = learner.snapshot()
+    for vector, expected in ((initial + 1, initial + 1), (None, initial)):
+        learner.replace_parameters(vector)
+        assert torch.equal(learner.flat.cpu(), expected)
+    learner.load(saved, trained=trained)
+    torch.testing.assert_close(learner.snapshot()[1], saved, rtol=0, atol=0)

@@ -1,0 +1,96 @@
+"""Whole nodes and scripts that train on the simulated accelerator."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import torch
+import trio
+from safetensors.torch import load_file
+
+import murmura
+from murmura.node.script.attach import attach
+from murmura.swarm.learner.sample import Turns
+from tests.devices.card import CARD
+from tests.devices.runs import TABLES, write_run
+from tests.node.nodes import invite_of
+from tests.node.script import scripts
+from tests.node.script.test_attach import make_model, run_of
+from tests.node.test_collective import play, train
+
+
+@pytest.fixture(autouse=True)
+def _no_samples(monkeypatch):
+    """Generating text takes a forward pass per token; `cases_learner` covers it."""
+    monkeypatch.setattr(Turns, "take", lambda *args, **kwargs: None)
+
+
+def train_on(run_file, *devices):
+    """Train with one node per device, and return each one's exported model."""
+    results, folder = [], run_file.parent
+
+    async def script(world):
+        nodes = []
+        for device in devices:
+            entry = {"join": invite_of(nodes[0])} if nodes else {"run": str(run_file)}
+            data = str(folder / "text.txt")
+            nodes.append(await world.node(device=device, data=data, threads=1, nice=0, **entry))
+            await nodes[-1].run_known.wait()
+        services = [await train(world, node) for node in nodes]
+        while not all(service.progress().finished for service in services):
+            assert not [m.last_error for n in nodes for m in n.services.members if m.last_error]
+            await trio.sleep(0.05)
+        for service in services:
+            await service.export(folder / "model.safetensors", {})
+            results.append(load_file(folder / "model.safetensors"))
+            (folder / "model.safetensors").unlink()
+        await services[0].drain(20.0)
+        nodes[0].checkpoints.require_written()
+
+    play(folder, script)
+    return results
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_a_gpu_and_a_cpu_train_together(card, tmp_path, mode):
+    ours, theirs = train_on(write_run(tmp_path, mode, peers=2), "cuda", "cpu")
+    assert card.products > 40  # more than the check of the device
+    assert all(tensor.isfinite().all() for tensor in ours.values())
+    if mode in ("collective", "pipeline"):
+        torch.testing.assert_close(ours, theirs, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_a_node_recovers_from_out_of_memory(card, tmp_path, mode):
+    run_file = write_run(tmp_path, mode)
+    card.allocation_max = 100_000  # the logits of a batch take 131,072
+    (actual,) = train_on(run_file, "auto")
+    assert card.refused
+    assert card.products > 40
+    if mode != "moe":  # its experts step once per microbatch
+        shutil.rmtree(tmp_path / "node1/runs")  # the same identity draws the same batches
+        (expected,) = train_on(run_file, "cpu")
+        torch.testing.assert_close(actual, expected, rtol=0, atol=1e-3)
+
+
+def test_an_attached_script_averages_with_one_on_the_cpu(card, tmp_path):
+    def script(device, seed):
+        def body(swarm):
+            model = make_model(seed).to(device)
+            optimizer = torch.optim.SGD(model.parameters(), lr=0.05, foreach=False)
+            with attach(optimizer, swarm, model=model) as attached:
+                while not attached.finished:
+                    optimizer.zero_grad()
+                    model(torch.full((2, 4), 1.0 * seed, device=device)).square().mean().backward()
+                    optimizer.step()
+            assert all(each.device == torch.device(device) for each in model.parameters())
+            return [each.detach().cpu() for each in model.parameters()]
+
+        return body
+
+    strategy = murmura.DiLoCo(local_steps=2, peers_to_start=2, gather_ceiling_s=60.0)
+    run = run_of(make_model(1), strategy, steps=4)
+    ours, theirs = scripts.play(tmp_path, run, script(CARD, 1), script("cpu", 2))
+    torch.testing.assert_close(ours, theirs, rtol=0, atol=0)
+    assert not torch.equal(ours[0], next(make_model(1).parameters()))
