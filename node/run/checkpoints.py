@@ -2,7 +2,8 @@
 
 A mode offers a part at every version (`offer`). When one is due, its copy is made on the compute thread; the rest
 happens in a thread of its own, one write at a time. A version that comes due while the last is still being written is
-left out: training never waits for the disk. On a full disk, or without one, training goes on, and `status` says so.
+left out. On a full disk, or without one, training goes on, and `status` says so.
+A large part is not copied: the compute thread streams it into its file, and the other thread syncs that.
 Parts stand by themselves: whatever is wrong with one, the next is written.
 """
 
@@ -13,8 +14,9 @@ import shutil
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import trio
 
@@ -32,6 +34,7 @@ from murmura.swarm.state.checkpoint import (
     expired,
     scan,
 )
+from murmura.swarm.state.files import PARTIAL_SUFFIX
 from murmura.swarm.state.part import Part, PartFacts
 
 if TYPE_CHECKING:
@@ -39,10 +42,12 @@ if TYPE_CHECKING:
 
     from murmura.protocols.frames import TensorSpec
     from murmura.swarm.hosting.compute import ComputeThread
+    from murmura.swarm.state.checkpoint_tensors import Draft
 
 log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
+Copied: TypeAlias = "Mapping[str, Tensor] | Draft"
 
 _DAY_S: Final = 86_400.0
 _REFUSED_SHOWN: Final = 8
@@ -73,9 +78,7 @@ class Checkpoints:
         self._refused: dict[str, str] = {}
         """Path -> why it is not used."""
         self._writing = trio.CapacityLimiter(1)
-        self._send, self._offered = trio.open_memory_channel[
-            tuple[Part, int, "Mapping[str, Tensor]", PartFacts]
-        ](0)
+        self._send, self._offered = trio.open_memory_channel[tuple[Part, int, Copied, PartFacts]](0)
         self._write_seconds: float | None = None
         self._cpu_s = 0.0
         """What copies and writing have cost."""
@@ -96,6 +99,8 @@ class Checkpoints:
         if self._config.new_swarm and not self._begun and self._folder.exists():
             where = await trio.to_thread.run_sync(self.put_aside)
             log.warning("the run begins again; its checkpoints of before are in %s", where)
+        if self.enabled and not self._begun:
+            await trio.to_thread.run_sync(self._delete_drafts)
         self._begun = True
         task_status.started()
         if not self.enabled:
@@ -152,6 +157,7 @@ class Checkpoints:
             await self.save_best()
             return
         cadence = (self._own_cadences if any_version else self._cadences)[part.name]
+        cadence.size_bytes = part.cadence_bytes or cadence.size_bytes
         if not self.enabled or not cadence.is_due(trio.current_time(), part.version):
             return
         if not self._offered.statistics().tasks_waiting_receive:
@@ -159,12 +165,16 @@ class Checkpoints:
             log.debug("checkpoint left out, the last is still being written: part=%s", part.name)
             return
         try:
-            version, tensors = await self._copy(part, compute)
+            version, tensors, facts = await self._copy(part, compute)
             # Without waiting: had the writer gone meanwhile, this one is left out.
-            self._send.send_nowait((part, version, tensors, part.facts(version)))
+            self._send.send_nowait((part, version, tensors, facts))
             self._own_cadences[part.name].wrote(trio.current_time(), version)
         except trio.WouldBlock:
             self._skipped += 1
+            await _discard(tensors)
+        except OSError as error:
+            self._own_cadences[part.name].wrote(trio.current_time(), part.version)  # retry when due
+            self._note_disk_error(error)
         except Exception as error:  # noqa: BLE001 - the boundary: no part's trouble is the mode's
             self._note_failure(part.name, error)
 
@@ -184,8 +194,10 @@ class Checkpoints:
         try:
             if self._is_here(part):
                 return True
-            version, tensors = await self._copy(part, compute)
-            return await self._write(part, version, tensors, part.facts(version))
+            return await self._write(part, *await self._copy(part, compute))
+        except OSError as error:
+            self._note_disk_error(error)
+            return False
         except Exception as error:  # noqa: BLE001 - the boundary: the next part is written all the same
             self._note_failure(part.name, error)
             return False
@@ -292,36 +304,62 @@ class Checkpoints:
             for c in self._here
         )
 
-    async def _copy(self, part: Part, compute: ComputeThread) -> tuple[int, Mapping[str, Tensor]]:
-        (version, tensors), cpu_s = await compute.run_own(lambda: _costed(part.snapshot))
+    async def _copy(self, part: Part, compute: ComputeThread) -> tuple[int, Copied, PartFacts]:
+        (version, copied), cpu_s = await compute.run_own(_costed, lambda: self._capture(part))
         self._cpu_s += cpu_s
-        return version, tensors
+        try:
+            return version, copied, part.facts(version)
+        except Exception:
+            await _discard(copied)
+            raise
 
-    async def _write(
-        self, part: Part, version: int, tensors: Mapping[str, Tensor], facts: PartFacts
-    ) -> bool:
+    def _capture(self, part: Part) -> tuple[int, Copied]:
+        """On the compute thread. Raises OSError."""
+        from murmura.swarm.hosting.spool import is_large
+        from murmura.swarm.state.checkpoint_tensors import Draft
+
+        if part.live is not None:
+            version, tensors = part.live()
+            if is_large(sum(tensor.nbytes for tensor in tensors.values())):
+                return version, Draft(self._folder, self._run, part.name, version, tensors)
+        return part.snapshot()
+
+    def _delete_drafts(self) -> None:
+        """Delete what an earlier process was writing when it ended. In a thread."""
+        with suppress(OSError):
+            for path in self._folder.rglob(f"*{PARTIAL_SUFFIX}"):
+                path.unlink()
+
+    def _note_disk_error(self, error: OSError) -> None:
+        self._note_problem(f"no checkpoint is written: {error.strerror or error}")
+
+    async def _write(self, part: Part, version: int, copied: Copied, facts: PartFacts) -> bool:
         """Write one, and say whether it is there."""
-        from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+        from murmura.swarm.state.checkpoint_tensors import Draft, write_checkpoint
+
+        def write() -> Checkpoint:
+            if isinstance(copied, Draft):
+                return copied.commit(facts, now_unix_s=unix_s())
+            return write_checkpoint(
+                self._folder, self._run, part.name, version, copied, facts, now_unix_s=unix_s()
+            )
 
         began_s = trio.current_time()
         try:
-            written, cpu_s = await trio.to_thread.run_sync(
-                lambda: _costed(
-                    lambda: write_checkpoint(
-                        *(self._folder, self._run, part.name, version, tensors, facts),
-                        now_unix_s=unix_s(),
-                    )
-                ),
-                limiter=self._writing,
-            )
+            # A draft is nearly done, so it is completed even if the time to leave has run out.
+            with trio.CancelScope(shield=isinstance(copied, Draft)):
+                written, cpu_s = await trio.to_thread.run_sync(
+                    _costed, write, limiter=self._writing
+                )
         except OSError as error:
-            self._note_problem(f"no checkpoint is written: {error.strerror or error}")
+            self._note_disk_error(error)
             return False
         except Exception as error:  # noqa: BLE001 - the boundary: other parts are still written
             self._note_failure(part.name, error)
             return False
         self._cpu_s += cpu_s
         self._own_cadences[part.name].size_bytes = written.manifest.byte_count
+        self._cadences[part.name].size_bytes = written.manifest.byte_count
         self._write_seconds = round(trio.current_time() - began_s, 3)
         self._written += 1
         if self._disk_problem or part.name in self._part_problems:
@@ -376,6 +414,11 @@ class Checkpoints:
                 log.warning("old checkpoint not deleted: %s", error.strerror)
                 continue
             self._here = [c for c in self._here if c is not checkpoint]
+
+
+async def _discard(copied: Copied) -> None:
+    if not isinstance(copied, Mapping):
+        await trio.to_thread.run_sync(copied.discard)
 
 
 def _costed(work: Callable[[], Result]) -> tuple[Result, float]:

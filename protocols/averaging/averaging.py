@@ -129,6 +129,8 @@ class Averaging:
         """What an exchange takes, by key."""
         self._expected_s = math.inf
         """The same before the first one."""
+        self._ceiling_s: dict[str, float] = {}
+        """The most that an exchange may take, by key."""
         self._quarrels = Quarrels()
         self._stated: dict[str, dict[PeerID, int]] = {}
         """What others said of the version at which they are."""
@@ -221,6 +223,7 @@ class Averaging:
             raise LocalProtocolError(f"a weight of {event.weight} is none")
         self._versions[key] = event.version
         self._expected_s = event.expected_s
+        self._ceiling_s[key] = max(self._spec.exchange_ceiling_s, event.slowest_s)
         join = Join(key, event.version, event.layout, event.weight, event.bandwidth, event.note)
         want = self._wants[key] = _Want(join, now_s, self._own, math.inf, math.inf, math.inf)
         return [*self._go_to(now_s, want, self._place(now_s, want)), *self._look_if_alone(now_s)]
@@ -443,7 +446,7 @@ class Averaging:
 
     def _limit_s(self, key: str) -> float:
         spec, usual_s = self._spec, self._usual_s.get(key, self._expected_s)
-        return min(max(_PATIENCE * usual_s, spec.exchange_floor_s), spec.exchange_ceiling_s)
+        return min(max(_PATIENCE * usual_s, spec.exchange_floor_s), self._ceiling_s[key])
 
     # --- time, and ends ---
 
@@ -526,7 +529,7 @@ class Averaging:
             return [*effects, *self._pass_over(now_s, want)]
         self._quarrels.try_again()
         key = want.join.key
-        self._usual_s[key] = min(2 * self._limit_s(key) / _PATIENCE, self._spec.exchange_ceiling_s)
+        self._usual_s[key] = min(2 * self._limit_s(key) / _PATIENCE, self._ceiling_s[key])
         assert round_.given_up is not None
         return [*effects, *self._abort(now_s, want, round_.given_up)]
 

@@ -38,6 +38,8 @@ class RoundWanted:
     expected_s: float = math.inf
     """What an exchange takes over slow lines: as long as none has shown it."""
     note: bytes = b""
+    slowest_s: float = 0.0
+    """The time of an exchange at the lowest accepted bandwidth. May exceed `exchange_ceiling_s`."""
 
 
 @dataclass(frozen=True, slots=True)

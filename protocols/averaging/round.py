@@ -317,6 +317,9 @@ class Round:
             result = fetched
         elif exchange in self._groups:
             result = Result(exchange, self._groups[exchange], digests)
+            if exchange == self._attempt:  # the others lack a few chunks at most
+                stalled_at_s = now_s + self._spec.exchange_ceiling_s + 2 * self._pause_s
+                self._act_at_s = min(self._act_at_s, stalled_at_s)
         else:
             raise LocalProtocolError(f"a mean of exchange {exchange}, which was not asked for")
         if self.over:

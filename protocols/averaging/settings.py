@@ -23,7 +23,7 @@ class AveragingSpec:
     exchange_floor_s: Annotated[float, Range(0.1, 600.0)] = 10.0
     """The least that an exchange of vectors is given before it is begun anew without whoever holds it up."""
     exchange_ceiling_s: Annotated[float, Range(0.1, 7200.0)] = 600.0
-    """The most, however slow the lines are."""
+    """The most for a small vector. A large one may take longer, but may not stall for this long."""
     attempts_max: Annotated[int, Range(1, 64)] = 8
     """After so many attempts a round is given up."""
     weight_max: Annotated[float, Range(0.0, 1e12)] = 1e6

@@ -14,6 +14,7 @@ A step of the run is one global batch, whoever trains it. In addition to the rul
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections.abc import Sequence
 from dataclasses import replace
@@ -101,6 +102,7 @@ class AdaptiveCollective(Collective):
         self._joining: dict[PeerID, tuple[bytes, float]] = {}
         """The state that each joining peer has, and when it said so."""
         self._announced = b""
+        self._announce_at_s = math.inf
         self.step = max(self.step, min(self._fragment.version, budget.steps))
         self._follow_plan(trained_to=self.step if self._fragment.trained else 0)
         if self._fragment.may_count:
@@ -108,6 +110,10 @@ class AdaptiveCollective(Collective):
         self._follow_step()
 
     # --- what the shell reads ---
+
+    @property
+    def wake_at_s(self) -> float:
+        return min(super().wake_at_s, self._announce_at_s)
 
     @property
     def plan(self) -> Plan:
@@ -145,7 +151,10 @@ class AdaptiveCollective(Collective):
         ready |= {peer for peer, call in self._heard.items() if call.line == line}
         peers = frozenset(self._members()) | ready.intersection(self.contacts)
         if not plan.shares:
-            return Gathering(peers, spec.gather_floor_s, spec.gather_ceiling_s)
+            # Only our own speed is known. The others may need as long again for their first step.
+            step_s = self.workload.cost.step_s(self.share.batch) if self.share else 0.0
+            floor_s = max(spec.gather_floor_s, step_s)
+            return Gathering(peers, floor_s, max(spec.gather_ceiling_s, 2 * step_s))
         # Waiting for one member pays until the others could have done its share themselves.
         floor_s = max(spec.gather_floor_s, 2 * plan.step_s, plan.round_s / max(2, len(peers)))
         floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2)) + self._grace_s
@@ -229,7 +238,10 @@ class AdaptiveCollective(Collective):
         asks = any(isinstance(effect, AskStatus) for effect in effects)
         is_joining = not self.ready or self.is_outside or self.progress.is_behind
         wants_work = not (self.standby_until or self._is_leaving)
-        if is_joining and wants_work and (asks or line != self._announced):
+        if not (is_joining and wants_work):
+            self._announce_at_s = math.inf
+        elif asks or line != self._announced or event.now_s >= self._announce_at_s:
+            self._announce_at_s = event.now_s + _JOINING_S / 2  # a download may take hours
             self._announced = line
             effects += [Send(peer, Joining(line)) for peer in self.contacts[:CALLED_MAX]]
         return effects

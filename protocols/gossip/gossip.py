@@ -266,6 +266,7 @@ class Gossip:
             averages_wanted=self._spec.independent_averages,
             rng=self._rng,
             insist=insist,
+            parameters=sum(self._layout.part_elements),
         )
 
     def _start_on(

@@ -36,6 +36,12 @@ ROUNDS_MAX: Final = 3
 """Times that neighbours are asked before starting independently."""
 CONTACTS_WAIT_S: Final = 15.0
 ANSWERS_WAIT_S: Final = 10.0
+_HASHED_PER_S: Final = 2.5e6
+"""Parameters that a slow neighbour copies and hashes for its offer."""
+
+
+def offer_wait_s(parameters: int) -> float:
+    return ANSWERS_WAIT_S + parameters // _HASHED_PER_S
 
 
 class Newcomer:
@@ -54,7 +60,9 @@ class Newcomer:
         averages_wanted: int,
         rng: random.Random,
         insist: bool = False,
+        parameters: int = 0,
     ) -> None:
+        self._wait_s = offer_wait_s(parameters)
         self._layout = layout
         self._averages_wanted = 0 if insist else averages_wanted
         self._rng = rng
@@ -135,7 +143,7 @@ class Newcomer:
         chosen = self._rng.sample(fresh, min(ASKED_MAX, len(fresh)))
         self._asked.update(chosen)
         self._waiting.update(chosen)
-        self.wake_at_s = now_s + ANSWERS_WAIT_S
+        self.wake_at_s = now_s + self._wait_s
         return [AskOffer(peer) for peer in chosen]
 
     def _choose(self, now_s: float, neighbours: Collection[PeerID]) -> list[GossipEffect]:

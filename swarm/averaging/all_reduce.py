@@ -50,7 +50,8 @@ from murmura.protocols.core import (
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.codecs import CODECS
+from murmura.swarm.averaging.codecs import CODECS, codec_of_means
+from murmura.swarm.averaging.encoded import EncodedVector
 from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
     Bytes,
@@ -108,7 +109,8 @@ class Averaged:
     """What a round came to: the same for all that finish it."""
 
     mean: Tensor
-    """(n,) float32, the caller's own."""
+    """(n,) float32, the caller's own. Empty if `encoded` holds it."""
+    encoded: EncodedVector | None = None
     group: tuple[PeerID, ...]
     """Whose vectors are in it, in PeerID order."""
     weights: tuple[float, ...]
@@ -160,6 +162,7 @@ class Averager:
       notary: has members sign what they hand in; all peers of the run have one, or none.
       bandwidth: asked before each round: bytes per second of our line; members with a slow one reduce smaller parts. 0: not known, then parts are equal.
       look: told that peers are wanted: look in the directory, and give them to `found`.
+      compact: a large mean may be returned as `Averaged.encoded`, to save memory.
     """
 
     def __init__(
@@ -176,12 +179,23 @@ class Averager:
         look: Callable[[], None] = lambda: None,
         bandwidth: Callable[[], float] = lambda: 0.0,
         chunk_elements: int = CHUNK_ELEMENTS,
+        compact: bool = False,
     ) -> None:
-        self.core = Averaging(me, spec or AveragingSpec(), rng=rng)
+        spec = spec or AveragingSpec()
+        self.core = Averaging(me, spec, rng=rng)
         self._me = me
         self._caller = caller
         self._look = look
-        self._tools = Tools(caller, codec_thread, CODECS[codec], chunk_elements, clips, notary)
+        self._tools = Tools(
+            caller,
+            codec_thread,
+            CODECS[codec],
+            chunk_elements,
+            clips,
+            notary,
+            spec.exchange_ceiling_s,
+            compact,
+        )
         self._wanted: dict[str, _Wanted] = {}
         self._held: dict[bytes, _Held] = {}
         self._last: dict[str, Averaged] = {}
@@ -274,9 +288,21 @@ class Averager:
         try:
             now_s = trio.current_time()
             expected_s = _DIAL_S + 2 * vector.nbytes / _SLOW_BYTES_PER_S
+            codecs = tools.codec, codec_of_means(tools.codec)
+            wire_bytes = sum(
+                spec.byte_count for codec in codecs for spec in codec.specs(len(vector))
+            )
             self._driver.feed(
                 RoundWanted(
-                    now_s, key, version, layout, float(weight), self._bandwidth(), expected_s, note
+                    now_s,
+                    key,
+                    version,
+                    layout,
+                    float(weight),
+                    self._bandwidth(),
+                    expected_s,
+                    note,
+                    slowest_s=wire_bytes / _SLOW_BYTES_PER_S,
                 )
             )
             await wanted.done.wait()
@@ -291,13 +317,12 @@ class Averager:
         assert result is not None
         return await self._owned(result, wanted)
 
-    def _usable(self, spare: Tensor | None, vector: Tensor) -> Tensor:
+    def _usable(self, spare: Tensor | None, vector: Tensor) -> Tensor | None:
         """Return memory for a mean: the spare one, unless others are still served from it, or a notary keeps means."""
-        if self._tools.notary is not None:
-            return torch.empty_like(vector)
-        served = {held.mean.values.data_ptr() for held in self._held.values() if held.mean}
-        if spare is None or spare.data_ptr() in served:
-            return torch.empty_like(vector)
+        means = (held.mean.values for held in self._held.values() if held.mean)
+        served = {mean.data_ptr() for mean in means if isinstance(mean, Tensor)}
+        if spare is None or spare.data_ptr() in served or self._tools.notary is not None:
+            return self._tools.memory_for_mean(len(vector))
         if (spare.shape, spare.dtype) != (vector.shape, vector.dtype) or not spare.is_contiguous():
             raise LocalProtocolError("spare memory is a vector like the one that is averaged")
         return spare
@@ -383,7 +408,7 @@ class Averager:
         held = self._held.setdefault(effect.round_id, _Held(effect.key, effect.version))
         values, wanted.values = wanted.values, None
         if values is None:
-            values = torch.empty_like(wanted.vector)
+            values = self._tools.memory_for_mean(len(wanted.vector))
         exchange = Exchange(
             self._tools, self._me, effect, wanted.vector, values=values, count=held.count
         )
@@ -431,8 +456,10 @@ class Averager:
             "averaged: key=%s version=%d members=%d attempts=%d seconds=%.3f",
             done.key, done.version, len(done.members), done.attempts, done.phases.averaging_s,
         )  # fmt: skip
+        values = held.mean.values
         wanted.result = Averaged(
-            mean=held.mean.values,
+            mean=values if isinstance(values, Tensor) else torch.empty(0),
+            encoded=None if isinstance(values, Tensor) else values,
             group=tuple(member.peer for member in done.members),
             weights=tuple(member.weight for member in done.members),
             notes=tuple(member.note for member in done.members),
@@ -442,11 +469,11 @@ class Averager:
             bytes_received=held.count.received,
             seconds=done.phases,
         )
-        self._last[done.key] = replace(wanted.result, mean=torch.empty(0))
+        self._last[done.key] = replace(wanted.result, mean=torch.empty(0), encoded=None)
         wanted.held = held
         wanted.done.set()
         if self._tools.notary is not None:
-            self._tools.notary.agreed(done.round_id, done.exchange, held.mean.values)
+            self._tools.notary.agreed(done.round_id, done.exchange, wanted.result.mean)
 
     def _abort(self, effect: RoundAborted) -> None:
         log.info(
@@ -487,6 +514,7 @@ class Averager:
         match call:
             case ChunkCall():
                 exchange = await self._exchange_of(call)
+                incoming.timeout.deadline += self._tools.stall_s  # it waits for the slowest member
                 return Answer(*await exchange.answer(incoming.peer, call, incoming.tensors))
             case MeanCall():
                 return Answer(None, self._chunk_of_mean(call))

@@ -15,10 +15,12 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.tensors.wire import bytes_of
 
 _ROW: Final = 1024
 """Elements summed by one thread in one go; fixed, because another grouping rounds differently."""
+_BLOCK: Final = 1024 * _ROW
 
 
 def part_slices(elements: int, members: int) -> tuple[slice, ...]:
@@ -49,10 +51,14 @@ def reduce_part(contributions: Sequence[Tensor]) -> Tensor:
 @torch.no_grad()
 def squared_norm(part: Tensor) -> float:
     """Return the sum of squares of a flat vector, in float64, the same for any number of threads."""
-    rows = math.ceil(part.numel() / _ROW)
-    padded = torch.zeros(rows * _ROW, dtype=torch.float64)
-    padded[: part.numel()] = part
-    return math.fsum(padded.square_().view(rows, _ROW).sum(dim=1).tolist())
+    sums: list[float] = []
+    for block in torch.split(part, _BLOCK):
+        rows = math.ceil(block.numel() / _ROW)
+        padded = torch.zeros(rows * _ROW, dtype=torch.float64)
+        padded[: block.numel()] = block
+        sums += padded.square_().view(rows, _ROW).sum(dim=1).tolist()
+        advance()
+    return math.fsum(sums)
 
 
 def part_hash(part: Tensor) -> bytes:

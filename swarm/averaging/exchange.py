@@ -14,6 +14,7 @@ import functools
 import hashlib
 import itertools
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
@@ -28,11 +29,15 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.averaging.codecs import Codec, codec_of_means, decode_untrusted
+from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.notary import Notary, NotCommittedError, Promise
 from murmura.swarm.averaging.parts import chunk_spans, part_spans
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Refusal, WireTensor
 from murmura.swarm.calls.channel import allocate, recycle
+from murmura.swarm.calls.deadline import ProgressDeadline
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.tensors.wire import bytes_of
 
 log = logging.getLogger(__name__)
@@ -64,7 +69,7 @@ class Mean:
 
     exchange: int
     digests: tuple[bytes, ...]
-    values: Tensor
+    values: Vector
     """(n,) float32. With a direct codec `chunks` share its memory: it must not change while others may ask."""
     chunks: tuple[tuple[Chunk, ...], ...]
     """Encoded, by part."""
@@ -82,6 +87,21 @@ class Tools:
     """Means are clipped: see `swarm.averaging.clipping`."""
     notary: Notary | None = None
     """Holds members to what they have signed."""
+    stall_s: float = math.inf
+    """The longest wait for one chunk, however long the whole exchange may take."""
+    compact: bool = False
+    """Large means stay encoded."""
+
+    def memory_for_mean(self, elements: int) -> Tensor | None:
+        """Return (n,) float32, or None if the mean is large and can stay encoded."""
+        can_stay = self.compact and not self.codec.direct and self.notary is None
+        if can_stay and spool.is_large(4 * elements):
+            return None
+        return torch.empty(elements, dtype=torch.float32)
+
+    def pace(self, chunks: int, deadline_s: float, share: float = 1.0) -> ProgressDeadline:
+        """Return a timeout for falling behind the rate at which `chunks` take `deadline_s`."""
+        return ProgressDeadline(share * self.stall_s, chunks / (share * deadline_s))
 
 
 @dataclass(slots=True)
@@ -144,12 +164,17 @@ class Cut:
         for peer, spans in zip(self.members, self.chunks, strict=True):
             yield from ((peer, span) for span in spans)
 
+    def encoded(self, codec: Codec, parts: Sequence[Sequence[Chunk]]) -> EncodedVector:
+        """Return the mean that consists of these chunks."""
+        spans = [span for _, span in self.owned()]
+        return EncodedVector(codec_of_means(codec), spans, list(itertools.chain(*parts)))
+
 
 class Exchange:
     """Our part in one exchange, on both sides of the calls.
 
     Args:
-      values: (n,) float32, memory for the mean.
+      values: (n,) float32, memory for the mean; None leaves it encoded.
       count: what is sent and received is added to it.
     """
 
@@ -160,7 +185,7 @@ class Exchange:
         effect: StartExchange,
         vector: Tensor,
         *,
-        values: Tensor,
+        values: Tensor | None,
         count: Bytes,
     ) -> None:
         self.effect = effect
@@ -216,7 +241,11 @@ class Exchange:
         if self._promise is not None:
             self._check_sums(self._promise, digests)
         chunks = tuple(tuple(part) for part in self._encoded)
-        return Mean(self.effect.exchange, digests, self._values, chunks)
+        self._vector = torch.empty(0)  # the exchange outlives the round, to answer slower members
+        values = (
+            self._cut.encoded(self._tools.codec, chunks) if self._values is None else self._values
+        )
+        return Mean(self.effect.exchange, digests, values, chunks)
 
     async def _commit(self) -> None:
         """Sign what we will send, and know what the others have signed, before anything is sent. Raises ExchangeFailedError."""
@@ -261,6 +290,7 @@ class Exchange:
         tools, span = self._tools, self._cut.chunks[part][chunk]
         numbers = self._vector[span]
         if tools.codec.direct:
+            assert self._values is not None
             encoded = tools.codec.encode(numbers)
             into = [bytes_of(self._values[span])]
         else:
@@ -278,6 +308,7 @@ class Exchange:
         except RemoteProtocolError as error:
             raise ExchangeFailedError(peer, error.reason) from error
         if self._promise is not None:
+            assert self._values is not None
             far_off = functools.partial(self._promise.is_far_off, self._values, span)
             if await tools.codec_thread.run_own(far_off):
                 raise ExchangeFailedError(peer, "its sum is far from what we have handed in")
@@ -285,7 +316,7 @@ class Exchange:
     async def _ask(
         self, peer: PeerID, call: ChunkCall, encoded: Chunk, into: Sequence[memoryview]
     ) -> tuple[Any, Chunk]:
-        began_s, deadline_s = trio.current_time(), self.effect.deadline_s
+        began_s, deadline_s = trio.current_time(), min(self.effect.deadline_s, self._tools.stall_s)
         pause_s = 0.05
         while True:
             left_s = max(0.0, began_s + deadline_s - trio.current_time())
@@ -312,7 +343,7 @@ class Exchange:
         span = self._cut.chunks[part][chunk]
         codec = codec_of_means(self._tools.codec)
         values = decode_untrusted(codec, tensors, span.stop - span.start)
-        if not self._tools.codec.direct:  # else it was received there
+        if self._values is not None and not codec.direct:  # a direct one was received there
             self._values[span] = values
         self._encoded[part][chunk] = tensors
         self._hashes[part][chunk] = _hash(tensors)
@@ -321,10 +352,12 @@ class Exchange:
 
     async def _reduce_all(self) -> None:
         """Sum our part, chunk by chunk, as the others' numbers come."""
-        with trio.move_on_after(self.effect.deadline_s * _OWNERS_SHARE) as scope:
+        pace = self._tools.pace(len(self._sums), self.effect.deadline_s, _OWNERS_SHARE)
+        with trio.move_on_after(self.effect.deadline_s * _OWNERS_SHARE) as scope, pace.scope:
             for chunk in range(len(self._sums)):
                 await self._reduce(chunk)
-        if scope.cancelled_caught:
+                pace.moved(1)
+        if scope.cancelled_caught or pace.scope.cancelled_caught:
             for entry in self._sums:
                 missing = [
                     p for p in self._cut.members if p != self._me and p not in entry.received
@@ -358,7 +391,7 @@ class Exchange:
         """Return the encoded mean of one chunk; on the codec thread. Raises _BadChunkError."""
         span = self._cut.chunks[self._mine][chunk]
         codec, elements = self._tools.codec, span.stop - span.start
-        total = self._values[span]
+        total = torch.empty_like(self._vector[span]) if self._values is None else self._values[span]
         for peer, tensors in received.items() if self._promise is not None else ():
             assert self._promise is not None
             if not self._promise.is_kept(peer, span, _hash(tensors), tensors):
@@ -372,7 +405,7 @@ class Exchange:
                 total.add_(values, alpha=share)
         codec = codec_of_means(codec)
         encoded = codec.encode(total)
-        if not codec.direct:
+        if self._values is not None and not codec.direct:
             total.copy_(codec.decode(encoded, elements))
         self._hashes[self._mine][chunk] = _hash(encoded)
         return encoded
@@ -421,22 +454,21 @@ async def fetch_mean(tools: Tools, effect: FetchMean, elements: int, count: Byte
     cut = Cut(effect, elements, tools)
     failure: ExchangeFailedError | None = None
     for holder in effect.holders:
+        pace = tools.pace(sum(map(len, cut.chunks)), effect.deadline_s)
         try:
-            with trio.fail_after(effect.deadline_s):
-                return await _fetch_from(tools, effect, cut, holder, count)
+            with trio.move_on_after(effect.deadline_s), pace.scope:
+                return await _fetch_from(tools, effect, cut, holder, count, pace)
+            failure = ExchangeFailedError(holder, "its mean did not come in time")
         except ExchangeFailedError as error:
             failure = error
-        except trio.TooSlowError as error:
-            failure = ExchangeFailedError(holder, "its mean did not come in time")
-            failure.__cause__ = error
     assert failure is not None
     raise failure
 
 
 async def _fetch_from(
-    tools: Tools, effect: FetchMean, cut: Cut, holder: PeerID, count: Bytes
+    tools: Tools, effect: FetchMean, cut: Cut, holder: PeerID, count: Bytes, pace: ProgressDeadline
 ) -> Mean:
-    values = torch.empty(cut.elements)
+    values = tools.memory_for_mean(cut.elements)
     parts: list[tuple[Chunk, ...]] = []
     for part, spans in enumerate(cut.chunks):
         try:
@@ -449,6 +481,7 @@ async def _fetch_from(
                 )  # fmt: skip
                 chunks.append(tuple(answer.tensors))
                 count.received += _size(chunks[-1])
+                pace.moved(1)
             with tools.caller.guard.blaming(holder):
                 await tools.codec_thread.run_own(
                     _take_part, tools.codec, values, spans, chunks, effect.digests[part]
@@ -456,7 +489,8 @@ async def _fetch_from(
         except CALL_FAILURES as error:
             raise ExchangeFailedError(holder, str(error)) from error
         parts.append(tuple(chunks))
-    return Mean(effect.exchange, effect.digests, values, tuple(parts))
+    mean = cut.encoded(tools.codec, parts) if values is None else values
+    return Mean(effect.exchange, effect.digests, mean, tuple(parts))
 
 
 def _places(codec: Codec, span: slice) -> list[memoryview]:
@@ -466,11 +500,18 @@ def _places(codec: Codec, span: slice) -> list[memoryview]:
 
 
 def _take_part(
-    codec: Codec, values: Tensor, spans: Sequence[slice], chunks: Sequence[Chunk], digest: bytes
+    codec: Codec,
+    values: Tensor | None,
+    spans: Sequence[slice],
+    chunks: Sequence[Chunk],
+    digest: bytes,
 ) -> None:
     """Check one part of a mean that was fetched, and put it in its place. Raises RemoteProtocolError."""
     for span, tensors in zip(spans, chunks, strict=True):
-        values[span] = decode_untrusted(codec_of_means(codec), tensors, span.stop - span.start)
+        decoded = decode_untrusted(codec_of_means(codec), tensors, span.stop - span.start)
+        if values is not None:
+            values[span] = decoded
+        advance()
     if digest_of(chunks) != digest:
         raise RemoteProtocolError("sent another mean than was agreed on")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -22,6 +23,7 @@ from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
 from murmura.swarm.calls.casts import Outboxes
 from murmura.swarm.calls.channel import SMALL_BYTES, Channel, FrameHead
+from murmura.swarm.calls.deadline import ProgressDeadline
 from murmura.swarm.calls.guard import UNHURRIED, Guard
 from murmura.swarm.calls.lulls import Lulls
 from murmura.swarm.calls.messages import Answer, CallError, CallTimeoutError, WireTensor
@@ -119,6 +121,7 @@ class Caller:
         *,
         deadline_s: float,
         into: Sequence[memoryview] = (),
+        rate_min: float = math.inf,
     ) -> Answer:
         """Ask one peer and wait for its answer, at most `deadline_s` seconds from now.
 
@@ -126,6 +129,7 @@ class Caller:
 
         Args:
           into: where the tensors of the answer are received; one of another size breaks the protocol. Nothing: new memory.
+          rate_min: the deadline is extended while this many bytes per second move (`ProgressDeadline`).
 
         Raises:
           CallError: the peer said no, or this stream was refused.
@@ -136,11 +140,14 @@ class Caller:
         """
         traffic = self._traffic.of(service)
         traffic.calls += 1
+        deadline = ProgressDeadline(deadline_s, rate_min)
+        on_slice = deadline.moved if rate_min < math.inf else None
         try:
-            with trio.fail_after(deadline_s):
+            with deadline.scope:
                 await self._lulls.none(peer)
                 with self._lulls.call(peer):
-                    return await self._call(peer, service, message, tensors, into)
+                    return await self._call(peer, service, message, tensors, into, on_slice)
+            raise trio.TooSlowError
         except trio.TooSlowError as error:
             traffic.failures += 1
             raise CallTimeoutError(peer, service, deadline_s) from error
@@ -179,8 +186,9 @@ class Caller:
         message: Any,
         tensors: Sequence[WireTensor],
         into: Sequence[memoryview],
+        on_slice: Callable[[int], None] | None,
     ) -> Answer:
-        pooled = await self._send_request(peer, service, message, tensors)
+        pooled = await self._send_request(peer, service, message, tensors, on_slice)
         try:
             answer = await self._receive_answer(pooled, into)
         except _RefusedRequest as refused:
@@ -193,11 +201,17 @@ class Caller:
         return answer
 
     async def _send_request(
-        self, peer: PeerID, service: str, message: Any, tensors: Sequence[WireTensor]
+        self,
+        peer: PeerID,
+        service: str,
+        message: Any,
+        tensors: Sequence[WireTensor],
+        on_slice: Callable[[int], None] | None,
     ) -> PooledChannel:
         """Send a request on a channel that is taken for it, and return that."""
         for fresh in (False, True):
             pooled = await self._pool.take(peer, service, fresh=fresh)
+            pooled.channel.on_slice = on_slice
             try:
                 await self._send(pooled, FrameKind.REQUEST, message, tensors)
                 return pooled

@@ -84,6 +84,8 @@ class Channel:
         self._rates = rates
         self._unpaid_bytes = 0  # received, not yet taken from the rate limit
         self._pending = memoryview(b"")  # received, not yet consumed
+        self.on_slice: Callable[[int], None] | None = None
+        """Called with the size of each slice before it is sent or received."""
 
     @property
     def peer(self) -> PeerID:
@@ -203,6 +205,8 @@ class Channel:
         return WireTensor(spec, data)
 
     async def _receive_part(self, part: memoryview) -> None:
+        if self.on_slice is not None:
+            self.on_slice(len(part))
         await self._rates.receiving(len(part))  # our own limit is not the peer's slowness
         with self._paced(len(part), "a tensor stopped arriving"):
             await self._stream.receive_into(part)
@@ -236,6 +240,8 @@ class Channel:
         step = self._rates.upload_part(self._pace.slice_bytes)
         for start in range(0, len(data), step):
             part = data[start : start + step]
+            if self.on_slice is not None:
+                self.on_slice(len(part))
             await self._rates.sending(len(part))
             with self._paced(len(part), "it stopped reading"):
                 await self._stream.send_all(part)

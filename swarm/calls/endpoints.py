@@ -32,6 +32,7 @@ class Endpoint:
     """What one peer may send in one frame; None takes the mode's limits."""
     ended: Callable[[PeerID], None] = lambda peer: None
     """Told when a peer has closed its stream, or is gone; see Service."""
+    answer_s_max: float = 300.0
 
 
 class Endpoints:
@@ -69,6 +70,7 @@ class Endpoints:
                 limits=self._limits,
                 limits_for=self._limiter(name),
                 ended=functools.partial(self._ended, name),
+                answer_s_max=wire[name].answer_s_max,
                 guard=self._guard,
                 rates=self._rates,
             ).start()

@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -113,6 +113,15 @@ class Guard:
         self._faults: dict[PeerID, int] = {}
         self._accepted: dict[PeerID, None] = {}
         self.streams_refused = 0
+
+    def allow_body(self, byte_count: int) -> None:
+        """Raise the byte budgets, if necessary, for a run whose messages are this large."""
+        if byte_count > self.limits.bytes_per_peer_max:
+            self.limits = replace(
+                self.limits,
+                bytes_per_peer_max=byte_count,
+                bytes_max=max(self.limits.bytes_max, 2 * byte_count),
+            )
 
     def admit_stream(self, peer: PeerID, origin: str) -> Admission | None:
         """Count one more stream, or refuse it. What is admitted is given back by `release_stream`.

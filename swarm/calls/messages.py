@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
+
+import trio
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
@@ -29,6 +31,8 @@ class Incoming:
     message: Any
     """Plain data, still to be checked by `schema.decode`."""
     tensors: tuple[WireTensor, ...] = ()
+    timeout: trio.CancelScope = field(default_factory=trio.CancelScope, compare=False, repr=False)
+    """Limits the time for the answer. A handler whose work grows with the model may extend it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -210,8 +210,10 @@ class Service:
 
     async def _answer_one(self, incoming: Incoming) -> Answer | ErrorReply:
         try:
-            with trio.fail_after(self._answer_s_max):
+            with incoming.timeout:
+                incoming.timeout.deadline = trio.current_time() + self._answer_s_max
                 return await self._answer(incoming)
+            raise trio.TooSlowError
         except Refusal as refusal:
             return refusal.reply
         except RemoteProtocolError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any, Final
 
 import torch
@@ -26,8 +27,10 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.probation import NAME_BYTES
+from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.module import STEP
 from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Evaluation
@@ -56,11 +59,17 @@ class Holder:
 
     Args:
       learner: with the run's initial parameters, which are the outer ones of all peers.
+      folder: where large temporary vectors are spooled.
     """
 
     def __init__(
-        self, learner: Learner, spec: CollectiveSpec, method: type[OuterMethod] = Outer
+        self,
+        learner: Learner,
+        spec: CollectiveSpec,
+        method: type[OuterMethod] = Outer,
+        folder: Path | None = None,
     ) -> None:
+        self._folder = folder
         named = [(name, parameter.numel()) for name, parameter in learner.named_parameters()]
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
@@ -128,29 +137,34 @@ class Holder:
     def apply(
         self,
         fragment: int,
-        mean: Tensor,
+        mean: Vector,
         history: History,
         *,
         overlapped: bool,
         last: bool,
         rates: OuterRates | None = None,
     ) -> None:
-        """Do the outer step of a fragment. Raises NonFiniteError; then nothing has changed."""
+        """Do the outer step of a fragment. Raises NonFiniteError; then nothing has changed.
+
+        The memory of the round's proposal may be reused.
+        """
+        outer = self.outer
         gradient, proposal = self._proposed.pop(fragment, (None, None))
         local, since = self.learner.flat, None
         if overlapped and self.spec.recipe and gradient is not None:
             # Steps during the round count in the next one (CO2, arXiv:2401.16265).
-            since = self.difference(fragment).sub_(gradient)
-        self.outer.step(fragment, mean, last=last, rates=rates)
+            is_free = type(outer) is Outer and mean is not gradient
+            out = gradient if is_free else spool.empty(len(gradient), gradient.dtype, self._folder)
+            since = outer.difference_since(local, fragment, gradient, out=out)
+        if type(outer) is Outer:
+            outer.step(fragment, mean, last=last, rates=rates)
+        else:  # other methods may need the whole mean at once
+            outer.step(fragment, mean[:], last=last, rates=rates)
         if proposal is not None:
             self.outer.settle(fragment, proposal)
         self.histories[fragment] = history
         kept = self.spec.kept_share(overlapped=overlapped)
-        self.outer.mix_into(local, fragment, kept=kept)
-        if since is not None:
-            self.fragments.scatter(
-                self.fragments.read(local, fragment) - since.to(local), fragment, local
-            )
+        self.outer.mix_into(local, fragment, kept=kept, since=since)
 
     def adopt(
         self,
@@ -197,35 +211,39 @@ class Holder:
     def best(self) -> tuple[int, Tensor]:
         """Return a copy of the best parameters that there are (n,), and the step that they are at."""
         if self._own_is_best:
-            return self.step, self.learner.flat.detach().to("cpu", torch.float32, copy=True)
-        return self.version, self.outer.parameters.clone()
+            return self.step, spool.clone(self.learner.flat, self._folder).float()
+        return self.version, spool.clone(self.outer.parameters, self._folder)
 
-    def state(self, fragment: int) -> tuple[int, Mapping[str, Tensor]]:
+    def state(self, fragment: int, *, copy: bool = True) -> tuple[int, Mapping[str, Tensor]]:
         """Return version and tensors of a fragment's outer state, as members fetch it."""
         history = self.histories[fragment]
-        return history.version, self.outer.state(fragment) | {
+        return history.version, self.outer.state(fragment, copy=copy) | {
             LINES: _packed(history.lines, HISTORY_MAX, _LINE_BYTES),
             MEMBERS: _packed(history.members, MEMBERS_MAX, _MEMBER_BYTES),
             STEP: torch.tensor(history.version, dtype=torch.int64),
             **({PLAN: _plan_tensor(history.plan)} if self.spec.recipe else {}),
         }
 
-    def whole(self) -> tuple[int, Mapping[str, Tensor]]:
+    def whole(self, *, copy: bool = True) -> tuple[int, Mapping[str, Tensor]]:
         """Return version and tensors of the whole outer state, as it is kept on disk."""
         views = self.learner.hosted.layout.views
         tensors = {
             f"{group}/{name}": view
             for group, vector in self.outer.vectors().items()
-            for name, view in views(vector.clone()).items()
+            for name, view in views(vector.clone() if copy else vector).items()
         }
         return self.version, tensors | {STEP: torch.tensor(self.version, dtype=torch.int64)}
+
+    def live(self) -> tuple[int, Mapping[str, Tensor]]:
+        """Return `whole` as views of the state itself."""
+        return self.whole(copy=False)
 
     def load(self, tensors: Mapping[str, Tensor], histories: Sequence[History]) -> None:
         """Go on from a whole outer state; the own model begins there."""
         layout = self.learner.hosted.layout
         for group, vector in self.outer.vectors().items():
             for name, view in layout.views(vector).items():
-                view.copy_(tensors[f"{group}/{name}"])
+                spool.copy_into(view, tensors[f"{group}/{name}"])
         self.histories = list(histories)
         self.roll_back()
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 import torch
 from torch import Tensor
 
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.flat import Piece
+
+WHOLE: Final = slice(None)
 
 
 class Layout(Protocol):
@@ -43,19 +46,30 @@ class Fragments:
         """Return a copy of a fragment of a vector (n,) as one vector (size,)."""
         return torch.cat([vector[start:end] for start, end in self._bounds[fragment]])
 
-    def read(self, vector: Tensor, fragment: int) -> Tensor:
-        """Return the same to look at: it shares its memory where the fragment is in one place, as a whole model is."""
-        if len(self._bounds[fragment]) == 1:
-            start, end = self._bounds[fragment][0]
-            return vector[start:end]
-        return self.gather(vector, fragment)
+    def spans(self, fragment: int) -> list[slice]:
+        """Divide a fragment into blocks of bounded size."""
+        return spool.spans(self.size(fragment))
 
-    def scatter(self, values: Tensor, fragment: int, out: Tensor) -> None:
-        """Write a fragment (size,) to its places in a vector (n,)."""
+    def read(self, vector: Tensor, fragment: int, span: slice = WHOLE) -> Tensor:
+        """Return a range of a fragment, read-only: it shares the vector's memory if it is contiguous there."""
+        views = [vector[place] for place in self._places(fragment, span)]
+        return views[0] if len(views) == 1 else torch.cat(views)
+
+    def scatter(self, values: Tensor, fragment: int, out: Tensor, span: slice = WHOLE) -> None:
+        """Write a range of a fragment to its places in a vector (n,)."""
         at = 0
+        for place in self._places(fragment, span):
+            out[place] = values[at : at + place.stop - place.start]
+            at += place.stop - place.start
+
+    def _places(self, fragment: int, span: slice) -> list[slice]:
+        first, last, _ = span.indices(self.size(fragment))
+        places = []
         for start, end in self._bounds[fragment]:
-            out[start:end] = values[at : at + end - start]
-            at += end - start
+            if first < end - start and last > 0:
+                places.append(slice(start + max(0, first), min(end, start + last)))
+            first, last = first - (end - start), last - (end - start)
+        return places or [slice(0, 0)]
 
 
 def _joined(bounds: list[tuple[int, int]]) -> list[tuple[int, int]]:

@@ -7,7 +7,7 @@ have the same bits. All methods run on the compute thread, on one fragment at a 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import torch
 from torch import Tensor
@@ -15,7 +15,9 @@ from torch import Tensor
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.layout import Fragments, Layout
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.progress import advance
 
 
 class OuterMethod(ABC):
@@ -70,18 +72,50 @@ class OuterMethod(ABC):
 
         Raises NonFiniteError.
         """
-        read = self.fragments.read
-        difference = read(self.parameters, fragment) - read(local, fragment).cpu()
-        require_finite(difference)
+        difference = torch.empty(self.fragments.size(fragment), dtype=self.parameters.dtype)
+        for span in self.fragments.spans(fragment):
+            self._difference(local, fragment, span, difference[span])
         return difference
 
     @torch.no_grad()
-    def mix_into(self, local: Tensor, fragment: int, *, kept: float) -> None:
-        """Set a fragment of a peer's own parameters (n,) to `kept` of themselves and the rest of the outer ones."""
-        outer = self.fragments.read(self.parameters, fragment).to(local.device)
-        if kept:
-            outer = outer.lerp(self.fragments.read(local, fragment), kept)
-        self.fragments.scatter(outer, fragment, local)
+    def difference_since(
+        self, local: Tensor, fragment: int, earlier: Tensor, *, out: Tensor
+    ) -> Tensor:
+        """Return the outer gradient minus an earlier one, which `out` may be. Raises NonFiniteError."""
+        for span in self.fragments.spans(fragment):
+            torch.sub(self._difference(local, fragment, span), earlier[span], out=out[span])
+            spool.release(out[span])
+        return out
+
+    def _difference(
+        self, local: Tensor, fragment: int, span: slice, out: Tensor | None = None
+    ) -> Tensor:
+        read = self.fragments.read
+        out = torch.sub(
+            read(self.parameters, fragment, span), read(local, fragment, span).cpu(), out=out
+        )
+        require_finite(out)
+        advance()
+        return out
+
+    @torch.no_grad()
+    def mix_into(
+        self, local: Tensor, fragment: int, *, kept: float, since: Tensor | None = None
+    ) -> None:
+        """Set a fragment of a peer's own parameters (n,) to `kept` of themselves and the rest of the outer ones.
+
+        Args:
+          since: (size,), subtracted from the result.
+        """
+        for span in self.fragments.spans(fragment):
+            mixed = self.fragments.read(self.parameters, fragment, span).to(local.device)
+            if kept:
+                mixed = mixed.lerp(self.fragments.read(local, fragment, span), kept)
+            if since is not None:
+                mixed = mixed - since[span].to(local)
+                spool.release(since[span])
+            self.fragments.scatter(mixed, fragment, local, span)
+            advance()
 
     @torch.no_grad()
     def adopt(
@@ -100,16 +134,45 @@ class OuterMethod(ABC):
         Raises:
           NonFiniteError: the outcome is not finite, and nothing has changed.
         """
-        fragments = self.fragments
-        moved = state["parameters"] - fragments.gather(self.parameters, fragment)
-        if counted is not None:
-            moved += counted
-        own = fragments.gather(local, fragment).add_(moved.to(local.device))
-        require_finite(own, *(state[name] for name in self.vectors()))
-        for name, vector in self.vectors().items():
-            fragments.scatter(state[name], fragment, vector)
-        fragments.scatter(own, fragment, local)
+        read, vectors = self.fragments.read, self.vectors()
 
-    def state(self, fragment: int) -> dict[str, Tensor]:
-        """Return a copy of what `adopt` takes."""
-        return {name: self.fragments.gather(v, fragment) for name, v in self.vectors().items()}
+        def adopted(span: slice) -> Sequence[Tensor]:
+            moved = state["parameters"][span] - read(self.parameters, fragment, span)
+            if counted is not None:
+                moved += counted[span]
+            own = read(local, fragment, span) + moved.to(local.device)
+            return own, *(state[name][span] for name in vectors)
+
+        self._update(fragment, (local, *vectors.values()), adopted)
+
+    def _update(
+        self, fragment: int, vectors: Sequence[Tensor], compute: Callable[[slice], Sequence[Tensor]]
+    ) -> None:
+        """Replace a fragment of several vectors (n,), block by block, entirely or not at all.
+
+        Blocks after the first are computed twice, to check them without keeping them.
+
+        Args:
+          compute: returns each vector's new values in a range, and reads only that range.
+        Raises:
+          NonFiniteError: nothing has changed.
+        """
+        spans = self.fragments.spans(fragment)
+        for span in spans[1:]:
+            for values in compute(span):
+                require_finite(values)
+                spool.release(values)
+            advance()
+        for span in spans:
+            blocks = compute(span)
+            if span is spans[0]:
+                require_finite(*blocks)
+            for values, vector in zip(blocks, vectors, strict=True):
+                self.fragments.scatter(values, fragment, vector, span)
+                spool.release(values)
+            advance()
+
+    def state(self, fragment: int, *, copy: bool = True) -> dict[str, Tensor]:
+        """Return what `adopt` takes. Without `copy`, it may share the live state's memory."""
+        take = self.fragments.gather if copy else self.fragments.read
+        return {name: take(vector, fragment) for name, vector in self.vectors().items()}

@@ -32,6 +32,7 @@ from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
+from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
@@ -73,10 +74,11 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         def build() -> Holder:
             # Others recompute what a member of a verified run has done, and no two kinds of device round alike.
             device = "cpu" if self._run.security.verify else compute.device
-            learner = self._build_learner(task, batches, self._run.seed, device)
+            room_bytes = None if self._run.security.verify else compute.room_bytes
+            learner = self._build_learner(task, batches, self._run.seed, device, room_bytes)
             if self._run.security.verify:
                 return VerifiedHolder(learner, self._spec, self._run, task, self._context.me)
-            return Holder(learner, self._spec)
+            return Holder(learner, self._spec, folder=self._context.folder)
 
         holder = await compute.run_own(build)
         resumed = self._kept = await self._resume(holder, resources)
@@ -85,7 +87,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             holder.load(tensors, [History() for _ in holder.histories])
             holder.step = step
 
-        await self._begin_from_start(resources, holder.whole, load, wanted=not resumed)
+        await self._begin_from_start(resources, holder.live, load, wanted=not resumed)
         if not isinstance(holder, VerifiedHolder):  # there nobody could recompute it
             await self._resume_own(holder, resources)
         return holder
@@ -120,6 +122,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
                 finished=functools.partial(self._finished, resources),
                 look=self._presence.look_now,
                 left=self._left.set,
+                failed=self._stop_if_out_of_memory,
                 stopped=self._stopped,
             ),
             run_batch=self._run_batch,
@@ -137,6 +140,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             rng=random.Random(self._context.rng.getrandbits(64)),
             look=self._presence.look_now,
             bandwidth=self._bandwidth,
+            compact=True,
         )
         resources.caller.on_unreachable = averager.lost
         return averager
@@ -209,7 +213,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         """Go on from the newest checkpoint that can be used; return whether there is one."""
         keeper = self._context.keeper
         found = await keeper.scan(self._run.training.steps + LAST_ROUNDS_MAX)
-        _, own = await resources.compute.run_own(holder.whole)
+        _, own = await resources.compute.run_own(holder.live)
         for checkpoint in latest_first(found, self._run.training.steps):
             manifest = checkpoint.manifest
             histories = histories_of(manifest.note_bytes, len(holder.histories))
@@ -345,7 +349,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             stored = histories_of(note, len(holder.histories)) or ()
             return [h.lines for h in stored] == [h.lines for h in holder.histories]
 
-        return (Part(OUTER, holder.version, holder.whole, load, self._facts, matches),)
+        return (
+            Part(OUTER, holder.version, holder.whole, load, self._facts, matches, live=holder.live),
+        )
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the outer parameters: what all peers have learned together. Of a peer that is alone, its own."""
@@ -356,7 +362,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             raise ExportRefusedError("this node has not begun to train yet")
 
         step, parameters = await peer.on_model(holder.best)
-        tensors: dict[str, Tensor] = holder.learner.hosted.layout.views(parameters)
+        tensors = SpooledTensors(holder.learner.hosted.layout.views(parameters))
         return await self._write(path, lambda: tensors, options, step=step)
 
 

@@ -11,10 +11,10 @@ from torch import Tensor
 
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.layout import Fragments as Fragments
 from murmura.swarm.collective.layout import Layout as Layout
 from murmura.swarm.collective.method import OuterMethod
-from murmura.swarm.hosting.finite import require_finite
 
 
 class Outer(OuterMethod):
@@ -27,21 +27,22 @@ class Outer(OuterMethod):
 
     @torch.no_grad()
     def step(
-        self, fragment: int, mean: Tensor, *, last: bool = False, rates: OuterRates | None = None
+        self, fragment: int, mean: Vector, *, last: bool = False, rates: OuterRates | None = None
     ) -> None:
         """The last round takes the plain mean, because no later one could correct an overshoot."""
         rates = rates or OuterRates(self._spec.outer_rate, self._spec.outer_momentum)
-        fragments = self.fragments
-        momentum = ahead = mean
-        if rates.momentum:  # each further vector is new memory, which costs more than the sum
-            momentum = fragments.read(self.momentum, fragment).mul(rates.momentum).add_(mean)
-            ahead = mean if last else mean.add(momentum, alpha=rates.momentum)  # Nesterov's
-        rate = 1.0 if last else rates.rate
-        before = fragments.read(self.parameters, fragment)
-        parameters = before.sub(ahead, alpha=rate)
-        if self._statistics is not None:
-            plain = fragments.read(self._statistics, fragment)
-            parameters = torch.where(plain, before - mean, parameters)
-        require_finite(parameters, momentum)
-        fragments.scatter(parameters, fragment, self.parameters)
-        fragments.scatter(momentum, fragment, self.momentum)
+        read, rate, decay = self.fragments.read, 1.0 if last else rates.rate, rates.momentum
+
+        def stepped(span: slice) -> tuple[Tensor, Tensor]:
+            momentum = ahead = block = mean[span]
+            if decay:  # each further vector is new memory, which costs more than the sum
+                momentum = read(self.momentum, fragment, span).mul(decay).add_(block)
+                ahead = block if last else block.add(momentum, alpha=decay)  # Nesterov's
+            before = read(self.parameters, fragment, span)
+            parameters = before.sub(ahead, alpha=rate)
+            if self._statistics is not None:
+                plain = read(self._statistics, fragment, span)
+                parameters = torch.where(plain, before - block, parameters)
+            return parameters, momentum
+
+        self._update(fragment, (self.parameters, self.momentum), stepped)

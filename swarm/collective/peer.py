@@ -71,6 +71,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.exchange import AVERAGING_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
@@ -153,7 +154,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             fragments=holder.kept(),
         )
         self.divergence = self.core.divergence
-        self._means: dict[int, Tensor] = {}
+        self._means: dict[int, Vector] = {}
         """By fragment: here, and not applied yet."""
         self._groups: dict[int, tuple[bytes, ...]] = {}
         """Of these means."""
@@ -163,9 +164,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._rounds: dict[tuple[int, int], trio.CancelScope] = {}
         """On their way, by fragment and version."""
         self._fetched: dict[int, tuple[dict[str, Tensor], History]] = {}
+        self._outer_lock = trio.Lock()
+        """Held while the outer state changes or is copied. Local steps do not need it."""
         self._snapshots = self._new_snapshots()
         self._specs = [
-            expected_specs(holder.state(fragment)[1]) for fragment in range(len(holder.fragments))
+            expected_specs(holder.state(fragment, copy=False)[1])
+            for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
 
@@ -176,7 +180,14 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     def _new_snapshots(self) -> Snapshots:
         parts = len(self._holder.fragments)
-        return Snapshots(self._part, self._compute, self._codec, asked_max=parts)
+        return Snapshots(
+            self._part,
+            self._compute,
+            self._codec,
+            asked_max=parts,
+            folder=self._context.folder,
+            state_lock=self._outer_lock,
+        )
 
     async def _open(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._averager.run)
@@ -313,7 +324,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         if averaged is None:
             self._driver.feed(RoundMissed(now_s(), fragment, wanted.version, may_count))
         else:
-            self._arrived(wanted, averaged.mean, averaged.group, averaged.notes)
+            self._arrived(wanted, averaged.encoded or averaged.mean, averaged.group, averaged.notes)
 
     async def _averaged(self, wanted: BeginRound, vector: Tensor) -> tuple[Averaged | None, bool]:
         """Average with others. None when that failed, or is not wanted any more; and whether our vector may count all the same."""
@@ -333,12 +344,13 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             except RoundAbortedError as error:
                 log.info("round missed: fragment=%d step=%d %s", *place, error)
                 may_count = error.begun
+                error.__traceback__ = None  # its cycle would keep the vector until a collection
             finally:
                 del self._rounds[place]
         return None, may_count
 
     def _arrived(
-        self, wanted: BeginRound, mean: Tensor, group: tuple[PeerID, ...], notes: tuple[bytes, ...]
+        self, wanted: BeginRound, mean: Vector, group: tuple[PeerID, ...], notes: tuple[bytes, ...]
     ) -> None:
         self._means[wanted.fragment] = mean
         self._groups[wanted.fragment] = tuple(map(member_name, group))
@@ -353,7 +365,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         mean = self._means.pop(fragment)
         finite = True
         try:
-            await self._compute.run_own(
+            await self._change_outer(
                 functools.partial(
                     self._holder.apply,
                     fragment,
@@ -367,9 +379,14 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         except NonFiniteError:
             log.warning("a mean is of no use: the outer step would not be finite")
             finite = False
+        del mean  # the next step need not share the memory with it
         self._driver.feed(MeanApplied(trio.current_time(), fragment, finite))
         if finite:
             await self._hooks.averaged()
+
+    async def _change_outer(self, change: Callable[[], None]) -> None:
+        async with self._outer_lock:
+            await self._compute.run_own(change)
 
     async def _roll_back(self) -> None:
         await self._compute.run_own(self._holder.roll_back)
@@ -385,7 +402,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         handed_in = self._handed_in.pop(fragment, None) if counted else None
         finite = True
         try:
-            await self._compute.run_own(
+            await self._change_outer(
                 functools.partial(self._holder.adopt, fragment, state, history, counted=handed_in)
             )
             self._snapshots = self._new_snapshots()  # versions may come again on another line
@@ -430,6 +447,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._holder.histories[fragment].version,
             functools.partial(self._holder.state, fragment),
             load=lambda tensors: None,
+            live=functools.partial(self._holder.state, fragment, copy=False),
         )
 
     async def _fetch(self, wanted: FetchState) -> None:
@@ -437,7 +455,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         peer, fragment = wanted.peer, wanted.fragment
         fetch = Fetch(
             self._caller, self._codec, self._specs[fragment],
-            part=f"{OUTER}/{fragment}", version=None,
+            part=f"{OUTER}/{fragment}", version=None, folder=self._context.folder,
         )  # fmt: skip
         try:
             state = await fetch.run([peer], witnesses=wanted.witnesses)

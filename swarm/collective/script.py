@@ -37,7 +37,7 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
     """A collective run whose model a script trains."""
 
     def _model_of(self, learner: Any) -> Holder:
-        holder = Holder(learner, self._spec)
+        holder = Holder(learner, self._spec, folder=self._context.folder)
         plan = None
         if self._spec.recipe and learner.trained:  # resumed from the script's own checkpoint
             budget = budget_of(self._run)
@@ -107,5 +107,5 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
 
 def _line_of(holder: Holder, fragment: int) -> bytes:
     """Name what a script begins with: scripts draw their initial parameters by themselves, so that two differ."""
-    initial = holder.fragments.gather(holder.outer.parameters, fragment)
+    initial = holder.fragments.read(holder.outer.parameters, fragment)
     return hashlib.blake2b(bytes_of(initial), digest_size=16).digest()

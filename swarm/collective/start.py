@@ -25,5 +25,5 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
     except DataError:
         return
     learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
-    _, tensors = Holder(learner, run.settings(CollectiveSpec)).whole()
+    _, tensors = Holder(learner, run.settings(CollectiveSpec)).live()
     check_whole(expected_specs(tensors), checkpoints)

@@ -20,6 +20,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.protocols.verification.probation import Worked
 from murmura.protocols.verification.words import digest
+from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.holder import History, Holder, member_name
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import NonFiniteError
@@ -138,7 +139,7 @@ class VerifiedHolder(Holder):
     def apply(
         self,
         fragment: int,
-        mean: Tensor,
+        mean: Vector,
         history: History,
         *,
         overlapped: bool,
@@ -163,8 +164,8 @@ class VerifiedHolder(Holder):
         self.worked = Worked.from_bytes(bytes(state[WORKED].tolist()))
         self._begin()
 
-    def state(self, fragment: int) -> tuple[int, Mapping[str, Tensor]]:
-        version, tensors = super().state(fragment)
+    def state(self, fragment: int, *, copy: bool = True) -> tuple[int, Mapping[str, Tensor]]:
+        version, tensors = super().state(fragment, copy=copy)
         packed = torch.tensor(list(self.worked.to_bytes()), dtype=torch.uint8)
         return version, {**tensors, WORKED: packed}
 

@@ -28,6 +28,7 @@ from torch import Tensor
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.gossip.table import Table
+from murmura.swarm.hosting.progress import advance
 
 EPS: Final = 1e-12
 """Relative to the target variance: only keeps a quotient of two tiny numbers finite."""
@@ -79,6 +80,7 @@ def moments(vector: Tensor, table: Table) -> Moments:
         tensor = vector[start:end]
         mean = float(tensor.sum()) / (end - start)
         means.append(mean)
+        advance()
         if end - start == 1:
             variances.append(0.0)
             continue
@@ -112,30 +114,30 @@ def average_(
     """
     if not received or len(received) != len(received_moments):
         raise LocalProtocolError("averaging takes at least one model, and the moments of each")
+    own_variances = moments(own if base is None else base, table).variances
+    variances = [moment.variances for moment in received_moments]
+    refused = refused_rows(own_variances, variances, table, factor=spec.variance_factor)
+    if len(refused) == len(received):
+        return Averaging(refused, (1.0,) * len(table.bounds), finite=True)
     if base is None:
-        return _average_(own, received, received_moments, table, spec)
-    update = own - base
-    done = _average_(base, received, received_moments, table, spec)
-    if len(done.refused) < len(received):
-        own.copy_(base)
-        for (start, end), scale in zip(table.bounds, done.scales, strict=True):
-            own[start:end].add_(update[start:end], alpha=1.0 / scale)
+        return _average_(own, received, own_variances, variances, refused, table, spec)
+    own -= base  # holds the update in the meantime
+    done = _average_(base, received, own_variances, variances, refused, table, spec)
+    for (start, end), scale in zip(table.bounds, done.scales, strict=True):
+        torch.add(base[start:end], own[start:end], alpha=1.0 / scale, out=own[start:end])
     return done
 
 
 def _average_(
     own: Tensor,
     received: Sequence[Tensor],
-    received_moments: Sequence[Moments],
+    own_variances: Sequence[float],
+    variances: Sequence[Sequence[float]],
+    refused: tuple[int, ...],
     table: Table,
     spec: GossipSpec,
 ) -> Averaging:
-    own_variances = moments(own, table).variances  # first: below, `own` is mixed in place
-    variances = [moment.variances for moment in received_moments]
-    refused = refused_rows(own_variances, variances, table, factor=spec.variance_factor)
     kept = [row for row in range(len(received)) if row not in refused]
-    if not kept:
-        return Averaging(refused, (1.0,) * len(table.bounds), finite=True)
     models = [received[row] for row in kept]
     weights = clip_weights(own, models) if spec.clip else [1.0] * len(models)
     share = (1.0 - spec.own_share) / len(models)
@@ -222,6 +224,7 @@ def _mix_(own: Tensor, models: Sequence[Tensor], weights: Sequence[float]) -> No
     for start in range(0, own.numel(), _BLOCK):
         block = own[start : start + _BLOCK]
         block.mul_(own_weight)
+        advance()
         for model, weight in zip(models, weights, strict=True):
             block.add_(model[start : start + _BLOCK], alpha=weight)
 

@@ -52,13 +52,15 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Models:
         seed = peer_seed(self._run.seed, self._context.me)
         compute = resources.compute
-        learner = await compute.run_own(self._build_learner, task, batches, seed, compute.device)
+        learner = await compute.run_own(
+            self._build_learner, task, batches, seed, compute.device, compute.room_bytes
+        )
         resumed = await self._own.resume(learner, resources.compute)
 
         def load(tensors: Mapping[str, Tensor], step: int) -> None:
             learner.load(tensors, trained=step)
 
-        await self._begin_from_start(resources, learner.snapshot, load, wanted=not resumed)
+        await self._begin_from_start(resources, learner.state, load, wanted=not resumed)
         return Models(learner, self._spec)
 
     def _open_peer(self, resources: Resources, model: Models, *, founds: bool) -> GossipPeer:
@@ -78,6 +80,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
                 stepped=functools.partial(self._stepped, resources),
                 look=self._presence.look_now,
                 left=self._left.set,
+                failed=self._stop_if_out_of_memory,
             ),
             run_batch=self._run_batch,
         )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 import torch
 from torch import Tensor
@@ -17,6 +18,7 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.gossip.arithmetic import Averaging, Moments, average_, moments
 from murmura.swarm.gossip.info import MODEL
 from murmura.swarm.gossip.table import Table
+from murmura.swarm.hosting import spool
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.state.snapshot import Snapshot
 
@@ -49,7 +51,7 @@ class Models:
         """By sequence: the newest, and those that pushes still read."""
         self._newest = 0
         self._readers: dict[int, int] = {}
-        self._base = learner.flat.detach().cpu().clone()
+        self._base = learner.flat.detach().to("cpu", copy=True)
         """Our model as it was pushed last, and averaged since; at first the initial one."""
         self._good: Tensor | None = None
         """The newest snapshot: what a roll-back returns to."""
@@ -58,7 +60,7 @@ class Models:
 
     def copy(self) -> Tensor | None:
         """Return a copy of the model; None when it is not finite, by the measure that neighbours apply to it."""
-        copied = self.learner.flat.detach().cpu().clone()
+        copied = self.learner.flat.detach().to("cpu", copy=True)
         if not moments(copied, self.table).finite:
             return None
         self._base.copy_(copied)
@@ -96,9 +98,7 @@ class Models:
     def try_out(self, vector: Tensor) -> tuple[float, float]:
         """Return the loss of a fetched model, and of our own, on a batch of ours."""
         batch = self.learner.batches(self.learner.trained)
-        return self.learner.loss_on(vector, batch), self.learner.loss_on(
-            self.learner.flat.clone(), batch
-        )
+        return self.learner.loss_on(vector, batch), self.learner.loss_on(self.learner.flat, batch)
 
     # --- on the codec thread ---
 
@@ -106,9 +106,9 @@ class Models:
         """Return the moments of a part, or of a whole model."""
         return moments(vector, self.table if part is None else self.parts[part])
 
-    def hashed(self, vector: Tensor, sequence: int) -> Snapshot:
+    def hashed(self, vector: Tensor, sequence: int, folder: Path | None = None) -> Snapshot:
         """Return a snapshot as it is fetched: the model's tensors by name, hashed."""
-        return Snapshot.of(self.tensors_of(vector), part=MODEL, version=sequence)
+        return Snapshot.of(self.tensors_of(vector), part=MODEL, version=sequence, folder=folder)
 
     # --- on the event loop ---
 
@@ -132,7 +132,9 @@ class Models:
         """Return a whole model as one vector."""
         layout = self.learner.hosted.layout
         vector = torch.empty(layout.elements, dtype=self.learner.flat.dtype)
-        return layout.flatten((tensors[piece.name] for piece in layout.pieces), vector)
+        for name, view in layout.views(vector).items():
+            spool.copy_into(view, tensors[name])
+        return vector
 
     def open_part(self, sequence: int, part: int) -> Tensor:
         """Return a part of a snapshot to be sent; give it back with `close_part`. Raises KeyError."""

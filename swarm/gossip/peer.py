@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 import logging
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -63,6 +64,7 @@ from murmura.protocols.gossip.messages import (
     encode_message,
     signed_bytes,
 )
+from murmura.protocols.gossip.newcomer import offer_wait_s
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
@@ -84,16 +86,20 @@ from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
+from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
 from murmura.swarm.tensors.wire import from_wire, to_wire
 from murmura.swarm.whole_model.peer import HEADER_BYTES, SHORT, Hooks, WholeModelPeer
 
 log = logging.getLogger(__name__)
 
 GOSSIP_SERVICE: Final = "gossip"
-_OFFER_S: Final = 10.0
 _FIRST_PUSH_S: Final = 20.0
 """For the first push to a peer; afterwards it follows what its pushes took."""
+_PUSH_BYTES_PER_S: Final = 64 * 1024
+"""A large push continues for as long as it keeps this rate."""
+_SMALL_PUSH_BYTES: Final = 1 << 20
+_MEASURED_BYTES_PER_S: Final = 100e6
+"""The slowest that a neighbour may check a push before it answers."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -170,6 +176,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         Whoever is in the run may send a body as large as a part: a neighbour may know of us before we know of it, and must
         not be blamed for that. What strangers can make us hold is bounded by the node's guard.
         """
+        context.guard.allow_body(body)
+        self._offer_s = offer_wait_s(models.table.elements)
+        self._offer_lock = trio.Lock()
         self.snapshots_taken = 0
         self.started_from: PeerID | None = None
         """The neighbour whose model ours began with."""
@@ -179,7 +188,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         return self.core.final
 
     async def _open(self, nursery: trio.Nursery) -> None:
-        nursery.start_soon(self._do_jobs)
+        self._start(self._do_jobs)
 
     def _counts_on(self, peer: PeerID) -> bool:
         return peer in self.core.neighbourhood.current
@@ -235,6 +244,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     async def _do_jobs(self) -> None:
         async for job in self._jobs:
             await job()
+            del job  # it holds the models that were averaged
 
     # --- work on the model ---
 
@@ -306,7 +316,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         began_s = trio.current_time()
         try:
             verdict = await self._ask(
-                peer, push, PushAnswer, [to_wire(part)], deadline_s=self._deadline_s(peer)
+                peer,
+                push,
+                PushAnswer,
+                [to_wire(part)],
+                deadline_s=self._deadline_s(peer) + part.nbytes / _MEASURED_BYTES_PER_S,
+                rate_min=_PUSH_BYTES_PER_S if part.nbytes > _SMALL_PUSH_BYTES else math.inf,
             )
         except CALL_FAILURES as error:
             busy = isinstance(error, CallError) and error.code == "busy"
@@ -333,7 +348,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             case Push():
                 return Answer(encode_message(await self._take_push(incoming, message)))
             case OfferWanted():
-                return Answer(encode_message(await self._offer()))
+                incoming.timeout.deadline += self._offer_s
+                async with self._offer_lock:  # one copy, however many ask
+                    return Answer(encode_message(await self._offer()))
             case Leaving():
                 return self._heard(incoming, message)
             case _:
@@ -388,7 +405,14 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             return ModelOffer(nothing.epoch, 0, layout, nothing.trained, 0, b"", b"")
         version = status.epoch, status.sequence
         if self._offered is None or self._offered_of != version:
-            snapshot = await self._codec.run(self._models.hashed, vector, status.sequence)
+            snapshot = await run_sized(
+                self._codec,
+                vector.nbytes,
+                self._models.hashed,
+                vector,
+                status.sequence,
+                self._context.folder,
+            )
             self._offered, self._offered_of = snapshot, version
             self.snapshots.keep(snapshot, offered=True)
         unsigned = ModelOffer(
@@ -402,7 +426,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
     async def _ask_offer(self, peer: PeerID) -> None:
         try:
-            offer = await self._ask(peer, OfferWanted(), ModelOffer, deadline_s=_OFFER_S)
+            offer = await self._ask(peer, OfferWanted(), ModelOffer, deadline_s=self._offer_s)
         except CALL_FAILURES as error:
             log.info("no offer: peer=%s reason=%s", peer, error)
             self._driver.feed(OfferFailed(trio.current_time(), peer))
@@ -432,7 +456,14 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         if not self._context.verify(peer, signed, offer.signature):
             raise RemoteProtocolError("its offer of a model is not signed by it", peer)
         specs = expected_specs(self._models.tensors_of(self._models.learner.flat))
-        fetch = Fetch(self._caller, self._codec, specs, part=MODEL, version=offer.sequence)
+        fetch = Fetch(
+            self._caller,
+            self._codec,
+            specs,
+            part=MODEL,
+            version=offer.sequence,
+            folder=self._context.folder,
+        )
         state = await fetch.run([peer])
         if state.root != offer.root:
             raise RemoteProtocolError("sent another model than it signed for", peer)
@@ -441,7 +472,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     async def fetch_newest(self, peer: PeerID) -> Tensor | None:
         """Return a neighbour's newest model, for an export; None when it cannot be had."""
         with suppress(*CALL_FAILURES, FetchError):
-            offer = await self._ask(peer, OfferWanted(), ModelOffer, deadline_s=_OFFER_S)
+            offer = await self._ask(peer, OfferWanted(), ModelOffer, deadline_s=self._offer_s)
             if offer.root:
                 return await self._fetched(peer, offer)
         return None

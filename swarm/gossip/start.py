@@ -29,4 +29,4 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
 def model_specs(run: RunSpec) -> dict[str, TensorSpec]:
     """Name all that a peer's training depends on. Raises DataError."""
     hosted = HostedModule(open_task(run).build(run.seed), run.optimizer)
-    return expected_specs(hosted.snapshot())
+    return expected_specs(hosted.state())

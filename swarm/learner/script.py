@@ -312,6 +312,9 @@ class VectorLearner:
             self.flat.copy_(vector)
         self._optimizer.state = fresh_state(self._optimizer)
 
+    def state(self) -> tuple[int, Mapping[str, Tensor]]:
+        return self.trained, self.layout.views(self.flat.detach())
+
     def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
         return self.trained, self.layout.views(self.flat.detach().clone().cpu())
 

@@ -1,7 +1,7 @@
 """Retain the parameters with the lowest validation loss.
 
-A new best model stays in memory until the node writes its next checkpoint. Frequent improvements
-therefore cause one write per checkpoint, and training does not wait for the disk.
+A new best model stays in memory, or in a spool file if it is large, until the node writes its next
+checkpoint. Frequent improvements therefore do not make training wait for the disk.
 """
 
 from __future__ import annotations
@@ -84,6 +84,14 @@ class BestStore:
             self.history = self.history.with_entry(part.validation)
             if parameters is not None:
                 self._pending = {part: parameters}
+
+    def retain_vector(
+        self, part: BestPart, vector: Tensor, views: Callable[[Tensor], Mapping[str, Tensor]]
+    ) -> None:
+        """Like `retain`, for live parameters (n,) that `views` divides into named tensors."""
+        from murmura.swarm.hosting import spool  # loads torch
+
+        self.retain(part, lambda: spool.SpooledTensors(views(spool.clone(vector, self._folder))))
 
     @property
     def parts(self) -> tuple[BestPart, ...]:

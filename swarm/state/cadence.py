@@ -17,6 +17,14 @@ _PACE_OVER: Final = 32
 _PACE_MIN: Final = 4
 BYTES_PER_S: Final = 5e6
 """Of one part, on average: 0.4 TB a day. A large model written every minute would wear out the disk of a volunteer in a year."""
+LOSS_MAX_S: Final = 1800.0
+"""Limiting disk wear never puts more work than this at risk."""
+_PACE_KNOWN_S: Final = 300.0
+"""After this time the pace is known, however few versions there were."""
+
+
+def _spacing_s(every_s: float, size_bytes: int, limit_s: float) -> float:
+    return max(every_s, min(size_bytes / BYTES_PER_S, limit_s))
 
 
 class Cadence:
@@ -31,6 +39,8 @@ class Cadence:
         self._every_s = every_s
         self._every = every
         self._seen: deque[tuple[float, int]] = deque(maxlen=_PACE_OVER)
+        self.size_bytes = 0
+        """Of the file that was written last: a large one is written less often."""
 
     def is_due(self, now_s: float, version: int) -> bool:
         """Take note of a version reached, and tell whether it is to be written."""
@@ -43,10 +53,12 @@ class Cadence:
     def _interval(self) -> int | None:
         """Return the power of two; None while the pace is not known."""
         (first_s, first), (last_s, last) = self._seen[0], self._seen[-1]
-        if last - first < _PACE_MIN:
+        if last - first < _PACE_MIN and last_s - first_s < _PACE_KNOWN_S:
             return None
         per_version_s = max((last_s - first_s) / (last - first), 1e-6)
-        exponent = math.ceil(math.log2(max(1.0, self._every_s / per_version_s)))
+        # Rounding up to a power of two may double the spacing.
+        spacing_s = _spacing_s(self._every_s, self.size_bytes, LOSS_MAX_S / 2)
+        exponent = math.ceil(math.log2(max(1.0, spacing_s / per_version_s)))
         return 1 << min(exponent, 62)
 
 
@@ -73,7 +85,7 @@ class OwnCadence:
             return False
         if self._every is not None:
             return abs(version - before) >= self._every
-        return now_s - written_s >= max(self._every_s, self.size_bytes / BYTES_PER_S)
+        return now_s - written_s >= _spacing_s(self._every_s, self.size_bytes, LOSS_MAX_S)
 
     def wrote(self, now_s: float, version: int) -> None:
         self._written = now_s, version

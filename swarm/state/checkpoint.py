@@ -23,6 +23,7 @@ from urllib.parse import quote
 from murmura.protocols.ids import RunID
 from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 from murmura.protocols.state_calls import PartName
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
 FOLDER: Final = "checkpoints"
@@ -208,6 +209,7 @@ def verify(checkpoint: Checkpoint) -> None:
                 )
             while data := file.read(_READ_BYTES):
                 digest.update(data)
+                advance()
     except OSError as error:
         raise CheckpointRefusedError(f"{path.name} cannot be read: {error.strerror}") from error
     if digest.hexdigest() != manifest.sha256:

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import itertools
 import json
-import struct
+import os
+import secrets
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import BinaryIO, Final
 
 from safetensors import SafetensorError
 from safetensors.torch import load_file
@@ -21,6 +24,7 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import RunID
+from murmura.swarm.hosting import spool
 from murmura.swarm.state.checkpoint import (
     FORMAT,
     TENSORS_SUFFIX,
@@ -32,17 +36,15 @@ from murmura.swarm.state.checkpoint import (
     to_json,
     verify,
 )
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.state.files import PARTIAL_SUFFIX, publish, replacing, write_all
 from murmura.swarm.state.manifest import NamedSpec
 from murmura.swarm.state.part import PartFacts
+from murmura.swarm.state.snapshot import Packed
+from murmura.swarm.state.tensor_file import header_of
 from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, spec_of
 
-_DTYPES: Final = {
-    "float32": "F32", "float16": "F16", "bfloat16": "BF16", "float64": "F64",
-    "int8": "I8", "int16": "I16", "int32": "I32", "int64": "I64", "uint8": "U8", "bool": "BOOL",
-}  # fmt: skip
-"""As safetensors calls them."""
-_WRITE_BYTES: Final = 4 * 1024 * 1024
+_UNSYNCED_BYTES_MAX: Final = 512 << 20
+"""A single sync of many gigabytes would look like a hang."""
 
 
 def write_checkpoint(
@@ -56,66 +58,88 @@ def write_checkpoint(
     now_unix_s: float,
 ) -> Checkpoint:
     """Write a part's state below `folder`, whole or not at all, on disk before it counts. Raises OSError."""
-    place = folder / folder_name(part)
-    place.mkdir(mode=0o700, parents=True, exist_ok=True)
-    stem = stem_of(facts.epoch, version)
-    specs = {name: spec_of(tensors[name]) for name in sorted(tensors)}
-    about = {"run": str(run), "part": part, "version": version}
-    with replacing(place / (stem + TENSORS_SUFFIX)) as file:
-        byte_count, sha256 = _write_safetensors(file, tensors, specs, about)
-    manifest = CheckpointManifest(
-        format=FORMAT,
-        run=str(run),
-        part=part,
-        epoch=facts.epoch,
-        version=version,
-        data_position=version if facts.data_position is None else facts.data_position,
-        written_unix_s=now_unix_s,
-        file=stem + TENSORS_SUFFIX,
-        byte_count=byte_count,
-        sha256=sha256,
-        tensors=tuple(NamedSpec(name, spec.dtype, spec.shape) for name, spec in specs.items()),
-        note=base64.b64encode(facts.note).decode(),
-    )
-    checkpoint = Checkpoint(place, manifest)
-    with replacing(checkpoint.manifest_file) as file:
-        write_all(file, to_json(manifest))
-    return checkpoint
+    return Draft(folder, run, part, version, tensors).commit(facts, now_unix_s=now_unix_s)
+
+
+class Draft:
+    """A checkpoint's tensors, written under a temporary name. Raises OSError.
+
+    The tensors may change once it is constructed. Call `commit`, which waits for the disk, or `discard`.
+    """
+
+    def __init__(
+        self, folder: Path, run: RunID, part: str, version: int, tensors: Mapping[str, Tensor]
+    ) -> None:
+        self._run, self._part, self._version = str(run), part, version
+        self._specs = {name: spec_of(tensors[name]) for name in sorted(tensors)}
+        self._path = folder / folder_name(part) / (secrets.token_hex(8) + PARTIAL_SUFFIX)
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        header = _header(self._specs, self._run, part, version)
+        try:
+            with self._path.open("wb", buffering=0) as file:
+                self._byte_count, self._sha256 = _write_safetensors(file, header, tensors)
+        except BaseException:
+            self.discard()
+            raise
+
+    def commit(self, facts: PartFacts, *, now_unix_s: float) -> Checkpoint:
+        """Make it a checkpoint. Raises OSError."""
+        manifest = CheckpointManifest(
+            format=FORMAT,
+            run=self._run,
+            part=self._part,
+            epoch=facts.epoch,
+            version=self._version,
+            data_position=self._version if facts.data_position is None else facts.data_position,
+            written_unix_s=now_unix_s,
+            file=stem_of(facts.epoch, self._version) + TENSORS_SUFFIX,
+            byte_count=self._byte_count,
+            sha256=self._sha256,
+            tensors=tuple(NamedSpec(name, s.dtype, s.shape) for name, s in self._specs.items()),
+            note=base64.b64encode(facts.note).decode(),
+        )
+        checkpoint = Checkpoint(self._path.parent, manifest)
+        try:
+            publish(self._path, checkpoint.file)
+        finally:
+            self.discard()
+        with replacing(checkpoint.manifest_file) as file:
+            write_all(file, to_json(manifest))
+        return checkpoint
+
+    def discard(self) -> None:
+        """Delete the temporary file, if it still exists."""
+        with suppress(OSError):
+            self._path.unlink()
 
 
 def _write_safetensors(
-    file: BinaryIO,
-    tensors: Mapping[str, Tensor],
-    specs: Mapping[str, TensorSpec],
-    about: Mapping[str, Any],
+    file: BinaryIO, header: bytes, tensors: Mapping[str, Tensor]
 ) -> tuple[int, str]:
-    """Write tensors in the order of `specs`, and return size and SHA-256 of the file."""
-    header: dict[str, Any] = {"__metadata__": {"murmura": json.dumps(about, sort_keys=True)}}
-    offset = 0
-    for name, spec in specs.items():
-        header[name] = {
-            "dtype": _DTYPES[spec.dtype],
-            "shape": list(spec.shape),
-            "data_offsets": [offset, offset + spec.byte_count],
-        }
-        offset += spec.byte_count
-    raw = json.dumps(header, separators=(",", ":")).encode()
-    raw += b" " * (-len(raw) % 8)  # the data begins at a multiple of 8
-    digest = hashlib.sha256()
-    written = 0
-    pieces = (memoryview(struct.pack("<Q", len(raw)) + raw), *(bytes_of(tensors[n]) for n in specs))
-    for view in pieces:
-        for start in range(0, len(view), _WRITE_BYTES):
-            write_all(file, view[start : start + _WRITE_BYTES])
-            digest.update(view[start : start + _WRITE_BYTES])
-        written += len(view)
+    """Write the tensors in the order of their names; return the file's size and SHA-256."""
+    blocks = (bytes_of(block) for name in sorted(tensors) for block in spool.blocks(tensors[name]))
+    digest, written = hashlib.sha256(), 0
+    for data in itertools.chain([memoryview(header)], blocks):
+        write_all(file, data)
+        digest.update(data)
+        written += len(data)
+        if written % _UNSYNCED_BYTES_MAX < len(data):
+            os.fsync(file.fileno())
     return written, digest.hexdigest()
+
+
+def _header(specs: Mapping[str, TensorSpec], run: str, part: str, version: int) -> bytes:
+    """Return the start of a safetensors file whose tensors follow in the order of `specs`."""
+    about = {"run": run, "part": part, "version": version}
+    return header_of(specs, {"murmura": json.dumps(about, sort_keys=True)})
 
 
 def load_checkpoint(
     checkpoint: Checkpoint, expected: Mapping[str, TensorSpec] | None
 ) -> dict[str, Tensor]:
     """Verify and load one. Raises CheckpointRefusedError.
+
+    The tensors of a large one stay in its file (`swarm.hosting.spool`) and must not be modified.
 
     Args:
       expected: what the part needs; None takes what the manifest says.
@@ -133,7 +157,11 @@ def load_checkpoint(
         )
     verify(checkpoint)
     try:
+        if spool.is_large(manifest.byte_count) and (packed := _mapped(checkpoint, listed)):
+            return packed.unpack_untrusted()
         tensors = load_file(checkpoint.file)
+    except RemoteProtocolError as error:
+        raise CheckpointRefusedError(str(error)) from error
     except (SafetensorError, OSError) as error:
         raise CheckpointRefusedError(f"not a safetensors file: {error}") from error
     if {name: spec_of(tensor) for name, tensor in tensors.items()} != listed:
@@ -144,3 +172,14 @@ def load_checkpoint(
     except RemoteProtocolError as error:
         raise CheckpointRefusedError(str(error)) from error
     return tensors
+
+
+def _mapped(checkpoint: Checkpoint, specs: Mapping[str, TensorSpec]) -> Packed | None:
+    """Map the file, if it has exactly the layout that `Draft` writes for its manifest."""
+    manifest = checkpoint.manifest
+    header = _header(specs, manifest.run, manifest.part, manifest.version)
+    data = spool.map_file(checkpoint.file)
+    size = len(header) + sum(tensor.spec.byte_count for tensor in manifest.tensors)
+    if len(data) != size or bytes_of(data[: len(header)]) != header:
+        return None
+    return Packed(manifest.tensors, data[len(header) :])

@@ -20,7 +20,14 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, WireTensor
+from murmura.swarm.calls import (
+    CALL_FAILURES,
+    Answer,
+    Caller,
+    CallError,
+    CallTimeoutError,
+    WireTensor,
+)
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state.fetch import ChunkRequest, FetchPlan
 from murmura.swarm.state.manifest import Manifest, manifest_untrusted
@@ -29,6 +36,9 @@ log = logging.getLogger(__name__)
 
 _CHUNK_S = 20.0
 _MANIFEST_S = 10.0
+PREPARE_BYTES_PER_S = 10e6
+"""The slowest that a donor may copy and hash a state."""
+_NO_VERSION = (1 << 62) - 1
 _STALLED_S = 120.0
 """A fetch to which no donor adds a chunk for so long is given up: busy donors are waited for, but not for ever."""
 
@@ -52,6 +62,7 @@ class ChunkFetch:
       version: None takes the donor's newest.
       service: that has it.
       progress: told (bytes done, bytes in all).
+      prepare_s: further time for a donor to make the manifest, as long as it responds to probes.
     """
 
     def __init__(
@@ -63,7 +74,9 @@ class ChunkFetch:
         version: int | None,
         service: str = STATE_SERVICE,
         progress: Callable[[int, int], None] = lambda done, total: None,
+        prepare_s: float = 0.0,
     ) -> None:
+        self._prepare_s = prepare_s
         self._caller = caller
         self._codec = codec
         self._part = part
@@ -109,11 +122,32 @@ class ChunkFetch:
     async def _manifest_of(self, donor: PeerID, version: int | None) -> Manifest:
         """Ask one donor for its manifest. Raises one of CALL_FAILURES."""
         call = StateCall(part=self._part, version=version)
-        answer = await self._caller.call(donor, self._service, encode(call), deadline_s=_MANIFEST_S)
+        answer: Answer | Exception = CallTimeoutError(donor, self._service, _MANIFEST_S)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_if_silent, donor, nursery.cancel_scope)
+            try:
+                answer = await self._caller.call(
+                    donor, self._service, encode(call), deadline_s=_MANIFEST_S + self._prepare_s
+                )
+            except CALL_FAILURES as error:
+                answer = error  # raised outside, where it is not wrapped in a group
+            nursery.cancel_scope.cancel()
+        if isinstance(answer, Exception):
+            raise answer
         with self._caller.guard.blaming(donor):
             reply = state_call_untrusted(StateReply, answer.message)
             raw = _one_tensor_untrusted(answer)
             return await self._codec.run_own(manifest_untrusted, raw, reply.root)
+
+    async def _cancel_if_silent(self, donor: PeerID, scope: trio.CancelScope) -> None:
+        """Probe with a version that does not exist, which a running donor refuses immediately."""
+        probe = encode(StateCall(part=self._part, version=_NO_VERSION, chunk=0))
+        with suppress(*CALL_FAILURES):
+            while True:
+                await trio.sleep(_MANIFEST_S)
+                with suppress(CallError):
+                    await self._caller.call(donor, self._service, probe, deadline_s=_MANIFEST_S)
+        scope.cancel()
 
     async def run(self, plan: FetchPlan, target: Target, manifest: Manifest) -> None:
         """Fetch what the plan lacks into the target. Raises FetchError when no donor can give it."""

@@ -29,6 +29,14 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
             temporary.unlink(missing_ok=True)
 
 
+def publish(temporary: Path, path: Path) -> None:
+    """Give a complete file its name, once all of it is on disk. Raises OSError."""
+    with temporary.open("rb+") as file:
+        os.fsync(file.fileno())
+    temporary.replace(path)
+    _sync_folder(path.parent)
+
+
 def write_all(file: BinaryIO, data: bytes | memoryview) -> None:
     """Write all of it. Raises OSError."""
     rest = memoryview(data)

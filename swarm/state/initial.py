@@ -92,7 +92,9 @@ class InitialState:
         """Whom to ask for what is not here; set by the peer."""
         self.syncing: Callable[[str], None] = lambda reason: None
         """Told what is waited for."""
-        self.snapshots = Snapshots(self._part, codec, codec, asked_max=_SNAPSHOTS_MAX)
+        self.snapshots = Snapshots(
+            self._part, codec, codec, asked_max=_SNAPSHOTS_MAX, folder=folder
+        )
         self._parts = parts
         self._start = start
         self._folder = folder
@@ -248,7 +250,14 @@ class InitialState:
             self._blame(peer, "names a checkpoint that is far larger than the model")
             return None
         # Of any version: an expert counts steps of its own. The hash says whether it is the one.
-        fetch = Fetch(self._caller, self._codec, expected, part=PREFIX + file.part, version=None)
+        fetch = Fetch(
+            self._caller,
+            self._codec,
+            expected,
+            part=PREFIX + file.part,
+            version=None,
+            folder=self._folder,
+        )
         faults_before = self._faults_of(peer)
         try:
             state = await fetch.run([peer])

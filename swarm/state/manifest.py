@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Annotated, Final
 
 import msgpack
@@ -45,7 +46,7 @@ class NamedSpec:
         return TensorSpec(self.dtype, self.shape)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Manifest:
     """The table of contents of one part's state at one version."""
 
@@ -64,11 +65,11 @@ class Manifest:
         if len(self.chunks) != -(-self.byte_count // self.chunk_bytes):
             raise SchemaError("chunks", "must cover the tensors' bytes, no more")
 
-    @property
+    @cached_property
     def byte_count(self) -> int:
         return sum(tensor.spec.byte_count for tensor in self.tensors)
 
-    @property
+    @cached_property
     def root(self) -> bytes:
         """SHA-256 of `to_bytes`: what peers commit to or sign."""
         return hashlib.sha256(self.to_bytes()).digest()

@@ -43,3 +43,8 @@ class Part:
     """Whether a checkpoint of the same version, given its note, holds this state."""
     needs: tuple[str, ...] = ()
     """Parts without which this one cannot be resumed. Their newest checkpoints do not expire."""
+    live: Callable[[], tuple[int, Mapping[str, Tensor]]] | None = None
+    """Like `snapshot` without the copies, so that a large state can be streamed. The tensors may be
+    on any device, and are valid until the compute thread's next task."""
+    cadence_bytes: int = 0
+    """The size that spaces its checkpoints, if parts of unequal size must agree. 0: its own."""

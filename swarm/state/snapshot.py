@@ -6,19 +6,25 @@ A snapshot owns a copy, so it can be served for as long as anybody fetches it wh
 from __future__ import annotations
 
 import hashlib
-import math
-from collections.abc import Mapping, Sequence
+from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
 
 import torch
 from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import DTYPE_BYTES, TensorSpec
-from murmura.swarm.calls.channel import allocate
 from murmura.swarm.calls.messages import WireTensor
+from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec, check_tensors_untrusted
 from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, from_wire, spec_of
+
+_RESIDENT_CHUNKS: Final = 16
+"""Of a download: more than wait to be stored at one time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +33,8 @@ class Snapshot:
 
     manifest: Manifest
     data: memoryview
+    spooled: Tensor | None = None
+    """The same bytes, if they may be on disk."""
 
     @classmethod
     def of(
@@ -36,19 +44,10 @@ class Snapshot:
         part: str,
         version: int,
         chunk_bytes: int = CHUNK_BYTES,
+        folder: Path | None = None,
     ) -> Snapshot:
-        """Copy named tensors into the layout of `swarm.state.manifest` and hash it: about 1 s per GB, not for the loop."""
-        names = sorted(tensors)
-        specs = {name: spec_of(tensors[name]) for name in names}
-        data = _joined([bytes_of(tensors[name]) for name in names])
-        manifest = Manifest(
-            part=part,
-            version=version,
-            tensors=tuple(NamedSpec(name, spec.dtype, spec.shape) for name, spec in specs.items()),
-            chunk_bytes=chunk_bytes,
-            chunks=tuple(_chunk_hashes(data, chunk_bytes)),
-        )
-        return cls(manifest, data.toreadonly())
+        """Copy and hash named tensors: about 1 s per GB. A large copy is spooled in `folder`."""
+        return Packed.of(tensors, folder).hashed(part, version, chunk_bytes)
 
     def chunk(self, index: int) -> memoryview:
         """Return the bytes of one chunk, no copy. Raises LocalProtocolError for one that does not exist."""
@@ -57,41 +56,90 @@ class Snapshot:
         span = self.manifest.chunk_range(index)
         return self.data[span.start : span.stop]
 
+    def read(self, index: int) -> bytes:
+        """Return a copy of one chunk without keeping it resident. May wait for the disk."""
+        if self.spooled is None:
+            return bytes(self.chunk(index))
+        span = self.manifest.chunk_range(index)
+        chunk = self.spooled[span.start : span.stop]
+        copied = chunk.clone()  # unlike bytes(), does not hold the interpreter during page faults
+        spool.release(chunk)
+        return bytes(bytes_of(copied))
 
-def _joined(pieces: Sequence[memoryview]) -> memoryview:
-    """Copy the pieces one after the other. torch copies without holding the interpreter, bytes.join would stop the loop."""
-    data = torch.empty(sum(piece.nbytes for piece in pieces), dtype=torch.uint8)
-    start = 0
-    for piece in pieces:
-        if piece.nbytes:
-            data[start : start + piece.nbytes] = torch.frombuffer(piece, dtype=torch.uint8)
-        start += piece.nbytes
-    return data.numpy().data
 
+@dataclass(frozen=True, slots=True)
+class Packed:
+    """A copy of named tensors in the layout of `swarm.state.manifest`."""
 
-def _chunk_hashes(data: memoryview, chunk_bytes: int) -> list[bytes]:
-    count = math.ceil(len(data) / chunk_bytes)
-    return [
-        hashlib.sha256(data[i * chunk_bytes : (i + 1) * chunk_bytes]).digest() for i in range(count)
-    ]
+    tensors: tuple[NamedSpec, ...]
+    data: Tensor
+    """(bytes,) uint8."""
+
+    @classmethod
+    def of(cls, tensors: Mapping[str, Tensor], folder: Path | None) -> Packed:
+        specs = dict(sorted(expected_specs(tensors).items()))
+        data = spool.empty(sum(spec.byte_count for spec in specs.values()), torch.uint8, folder)
+        start = 0
+        for name in specs:
+            for block in spool.blocks(tensors[name]):
+                if block.numel():
+                    place = data[start : start + block.nbytes]
+                    spool.release(place.copy_(block.cpu().contiguous().view(torch.uint8)))
+                    start += block.nbytes
+        return cls(tuple(NamedSpec(name, s.dtype, s.shape) for name, s in specs.items()), data)
+
+    def hashed(self, part: str, version: int, chunk_bytes: int = CHUNK_BYTES) -> Snapshot:
+        data, hashes = self.data.numpy().data.toreadonly(), []
+        for start in range(0, len(data), chunk_bytes):
+            hashes.append(hashlib.sha256(data[start : start + chunk_bytes]).digest())
+            spool.release(self.data[start : start + chunk_bytes])
+            advance()
+        manifest = Manifest(part, version, self.tensors, chunk_bytes, tuple(hashes))
+        return Snapshot(manifest, data, self.data if spool.is_large(len(data)) else None)
+
+    def unpack_untrusted(self, what: str = "") -> dict[str, Tensor]:
+        """Return views of the tensors. Raises RemoteProtocolError for a value that is not finite."""
+        tensors, start, whole = {}, 0, self.data.numpy().data
+        for named in self.tensors:
+            end = start + named.spec.byte_count
+            data = whole[start:end]
+            if start % DTYPE_BYTES[named.dtype]:  # not every processor reads unaligned values
+                data = memoryview(bytearray(data))
+                spool.release(self.data[start:end])
+            tensors[named.name] = tensor = from_wire(WireTensor(named.spec, data))
+            for block in spool.blocks(tensor):
+                check_finite_untrusted(block, what + named.name)
+            start = end
+        return spool.SpooledTensors(tensors)
 
 
 class Restore:
     """A snapshot being received: memory for all of it, filled chunk by chunk."""
 
-    def __init__(self, manifest: Manifest, expected: dict[str, TensorSpec]) -> None:
+    def __init__(
+        self, manifest: Manifest, expected: dict[str, TensorSpec], folder: Path | None = None
+    ) -> None:
         """Allocate for a manifest. Raises RemoteProtocolError when it is not of the part we expect.
 
         Args:
           expected: what the local part needs (`expected_specs`), which also bounds what is allocated.
+          folder: where a large state is spooled.
         """
         check_tensors_untrusted(manifest, expected)
         self.manifest = manifest
-        self._data = allocate(manifest.byte_count)
+        self._packed = Packed(
+            manifest.tensors, spool.empty(manifest.byte_count, torch.uint8, folder)
+        )
+        self._data = self._packed.data.numpy().data
+        self._resident: deque[range] = deque()
 
     def chunk(self, index: int) -> memoryview:
         """Return the memory of one chunk: receive into it, or copy to it, then check its hash."""
         span = self.manifest.chunk_range(index)
+        self._resident.append(span)
+        if len(self._resident) > _RESIDENT_CHUNKS:
+            stored = self._resident.popleft()
+            spool.release(self._packed.data[stored.start : stored.stop])
         return self._data[span.start : span.stop]
 
     def finish_untrusted(self) -> dict[str, Tensor]:
@@ -100,19 +148,7 @@ class Restore:
         Only call it once every chunk had its hash. Then a bad value is not the donor's fault but that of the members
         who committed the state; still nothing of it may reach our weights.
         """
-        tensors = {}
-        start = 0
-        for named in self.manifest.tensors:
-            end = start + named.spec.byte_count
-            data = self._data[start:end]
-            if (
-                start % DTYPE_BYTES[named.dtype]
-            ):  # behind a tensor of another dtype: not every processor reads that
-                data = memoryview(bytearray(data))
-            tensor = from_wire(WireTensor(named.spec, data))
-            check_finite_untrusted(tensor, f"the snapshot's {named.name}")
-            tensors[named.name] = tensor
-            start = end
+        tensors = self._packed.unpack_untrusted("the snapshot's ")
         if "step" in tensors and int(tensors["step"]) != self.manifest.version:
             raise RemoteProtocolError("the snapshot's step is not the one its manifest names")
         return tensors

@@ -9,6 +9,7 @@ from typing import Any, Final
 from torch import Tensor
 
 from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.state.checkpoint import Checkpoint
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 from murmura.swarm.state.export import ExportError
@@ -41,8 +42,9 @@ def load_parameters(checkpoint: Checkpoint) -> dict[str, Tensor]:
 def parameters_of(state: Mapping[str, Tensor]) -> dict[str, Tensor]:
     """Return the parameters in a part's state, under their names in the module."""
     prefix = f"{PARAMETERS}/"
-    return {
+    parameters = {
         name.removeprefix(prefix): tensor
         for name, tensor in state.items()
         if name.startswith(prefix)
     }
+    return SpooledTensors(parameters)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
 
 import trio
 from torch import Tensor
@@ -15,13 +18,16 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall, StateReply, state_call_untrusted
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.state.chunks import ChunkFetch, FetchError, as_bytes_tensor
+from murmura.swarm.state.chunks import PREPARE_BYTES_PER_S, ChunkFetch, FetchError, as_bytes_tensor
 from murmura.swarm.state.fetch import FetchPlan
 from murmura.swarm.state.part import Part
-from murmura.swarm.state.snapshot import Restore, Snapshot
+from murmura.swarm.state.snapshot import Packed, Restore, Snapshot
 
 __all__ = ["Fetch", "FetchError", "FetchedState", "Snapshots"]
+
+Result = TypeVar("Result")
 
 _OFFERED_MAX = 2
 """Snapshots kept for newcomers: the one being fetched, and the next newcomer's. One more is for whoever asks."""
@@ -47,6 +53,8 @@ class Snapshots:
       find: returns a part by its name, while its state is complete and here.
       kept: returns a snapshot, by part and version, that somebody else keeps account of.
       asked_max: how many stay in memory of those that nobody was promised.
+      folder: where large snapshots are spooled.
+      state_lock: held by everything that changes the parts. With it, a snapshot does not wait for the compute thread.
     """
 
     def __init__(
@@ -57,7 +65,11 @@ class Snapshots:
         *,
         kept: Callable[[str, int], Snapshot | None] = lambda name, version: None,
         asked_max: int = 1,
+        folder: Path | None = None,
+        state_lock: trio.Lock | None = None,
     ) -> None:
+        self._folder = folder
+        self._state_lock = state_lock
         self._find_part = find
         self._kept = kept
         self._compute = compute
@@ -75,10 +87,22 @@ class Snapshots:
                 return None
             snapshot = self.find(name, part.version)
             if snapshot is None:
-                version, tensors = await self._compute.run_own(part.snapshot)
-                snapshot = await self._codec.run_own(_snapshot, tensors, name, version)
+                version, packed = await self._copy(part)
+                snapshot = await run_sized(
+                    self._codec, len(packed.data), packed.hashed, name, version
+                )
             self.keep(snapshot, offered=offered)
             return snapshot
+
+    async def _copy(self, part: Part) -> tuple[int, Packed]:
+        def copy() -> tuple[int, Packed]:
+            version, tensors = (part.live or part.snapshot)()
+            return version, Packed.of(tensors, self._folder)
+
+        if self._state_lock is None:
+            return await self._compute.run_own(copy)
+        async with self._state_lock:
+            return await trio.to_thread.run_sync(copy, abandon_on_cancel=True)
 
     def keep(self, snapshot: Snapshot, *, offered: bool) -> None:
         """Answer for this snapshot until newer ones take its place."""
@@ -95,12 +119,16 @@ class Snapshots:
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call of the `state` service."""
         call = state_call_untrusted(StateCall, incoming.message)
+        incoming.timeout.deadline = math.inf  # only local work, which grows with the model
         snapshot = await self._wanted(call)
         reply = StateReply(version=snapshot.manifest.version, root=snapshot.manifest.root)
         if call.chunk is None:
             return Answer(encode(reply), (as_bytes_tensor(snapshot.manifest.to_bytes()),))
         if call.chunk >= len(snapshot.manifest.chunks):
             raise Refusal("bad-request", f"there are {len(snapshot.manifest.chunks)} chunks")
+        if snapshot.spooled is not None:
+            data = await self._codec.run_own(snapshot.read, call.chunk)
+            return Answer(encode(reply), (as_bytes_tensor(data),))
         return Answer(encode(reply), (as_bytes_tensor(snapshot.chunk(call.chunk)),))
 
     async def _wanted(self, call: StateCall) -> Snapshot:
@@ -118,8 +146,13 @@ class Snapshots:
         return taken
 
 
-def _snapshot(tensors: Mapping[str, Tensor], part: str, version: int) -> Snapshot:
-    return Snapshot.of(tensors, part=part, version=version)
+async def run_sized(
+    codec: ComputeThread, byte_count: int, work: Callable[..., Result], *args: Any
+) -> Result:
+    """Make a pass over a state. A large one gets its own thread, so that transfers continue."""
+    if spool.is_large(byte_count):
+        return await trio.to_thread.run_sync(work, *args, abandon_on_cancel=True)
+    return await codec.run_own(work, *args)
 
 
 class Fetch:
@@ -134,16 +167,25 @@ class Fetch:
         part: str,
         version: int | None,
         progress: Callable[[int, int], None] = lambda done, total: None,
+        folder: Path | None = None,
+        wait_s: float = 0.0,
     ) -> None:
         """
         Args:
           expected: names and shapes of the tensors of this part.
           version: of the state wanted; None takes the donor's newest.
           progress: told (bytes done, bytes in all).
+          folder: where a large state is spooled.
+          wait_s: how long a donor may be computing before it can take a snapshot.
         """
         self._codec = codec
         self._expected = dict(expected)
-        self._chunks = ChunkFetch(caller, codec, part=part, version=version, progress=progress)
+        self._folder = folder
+        self._byte_count = sum(spec.byte_count for spec in expected.values())
+        prepare_s = wait_s + self._byte_count / PREPARE_BYTES_PER_S
+        self._chunks = ChunkFetch(
+            caller, codec, part=part, version=version, progress=progress, prepare_s=prepare_s
+        )
 
     async def run(
         self, donors: Sequence[PeerID], *, witnesses: Sequence[PeerID] = ()
@@ -158,12 +200,14 @@ class Fetch:
         if witnesses:
             donors = [donor, *await self._chunks.confirm(manifest, witnesses)]
         try:
-            restore = Restore(manifest, self._expected)
+            restore = await run_sized(
+                self._codec, self._byte_count, Restore, manifest, self._expected, self._folder
+            )
         except RemoteProtocolError as error:
             raise FetchError(f"the donors' state does not fit this part: {error}") from error
         await self._chunks.run(FetchPlan(manifest, donors), restore, manifest)
         try:
-            tensors = await self._codec.run_own(restore.finish_untrusted)
+            tensors = await run_sized(self._codec, self._byte_count, restore.finish_untrusted)
         except RemoteProtocolError as error:
             raise FetchError(str(error)) from error
         seconds = trio.current_time() - began_s

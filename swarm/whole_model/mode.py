@@ -39,12 +39,14 @@ from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.initial import InitialState, StartMisfitError
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.whole_model.out_of_memory import memory_problem
 
 log = logging.getLogger(__name__)
 
 _FIRST_LOOK_S: Final = 3.0
 """Claims of others are waited for so long before a partition is claimed."""
 _LOOK_S: Final = 1.0
+_LEAVE_S: Final = 15.0
 _HEADER_BYTES: Final = 64 * 1024
 _LIST_BYTES: Final = 4 << 20
 """Of a checkpoint's tensors: some 100 bytes for each, and three for a parameter."""
@@ -130,11 +132,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     def _waiting_for(self) -> str | None:
         raise NotImplementedError
 
-    def _build_learner(self, task: Task, batches: Batches, seed: int, wanted: str) -> Learner:
+    def _build_learner(
+        self, task: Task, batches: Batches, seed: int, wanted: str, room_bytes: int | None = None
+    ) -> Learner:
         """Build the model on the device that the volunteer wants; on the compute thread. Raises DeviceError."""
         device = find_device(wanted)
         log.info("computes on %s", describe_device(device))
-        return Learner(self._run, task, batches, seed=seed, device=device)
+        return Learner(self._run, task, batches, seed=seed, device=device, room_bytes=room_bytes)
 
     # --- taking part ---
 
@@ -159,6 +163,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         founds = await self._context.founding()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._presence.run)
+            if self._run_batch is None:
+                nursery.start_soon(self._leave_when, resources.compute.interrupted)
             if not await self._prepare(resources, founds=founds):
                 task_status.started()
                 await trio.sleep_forever()
@@ -194,14 +200,29 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                     await self._looked.wait()
             self._claim()
             self._model = await self._open_model(task, share.batches(), resources)
+            if self._run.training.evaluate_every and self._step == self._run.first_step:
+                self._context.life.needs_state(self.name, "evaluating the initial model")
+                learner = self._model.learner
+                self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
         except (DataError, DeviceError, StartMisfitError) as error:
             self._problem = f"start: {error}" if isinstance(error, StartMisfitError) else str(error)
             log.error("does not train: %s", error)
             return False
-        if self._run.training.evaluate_every and self._step == self._run.first_step:
-            self._context.life.needs_state(self.name, "evaluating the initial model")
-            learner = self._model.learner
-            self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
+        except Exception as error:
+            if not await self._stop_if_out_of_memory(error, "loading the model"):
+                raise
+            self._model = None
+            return False
+        return True
+
+    async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
+        """Leave the run and show why, because a restart would fail again. False for other errors."""
+        problem = memory_problem(error, activity)
+        if problem is None or self._run_batch is not None:
+            return False
+        log.error("does not train: %s (%r)", problem, error)
+        self._problem = problem
+        await self.drain(_LEAVE_S)
         return True
 
     def _evaluate_initial(self, learner: Learner) -> Evaluation:
@@ -212,12 +233,11 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     def _retain(self, validation: Validation, parameters: Tensor) -> None:
         """Record an evaluation, and copy its parameters (n,) if it is the best. On the compute thread."""
-
-        def copy() -> Mapping[str, Tensor]:
-            assert self._model is not None
-            return self._model.learner.hosted.layout.views(parameters.detach().to("cpu", copy=True))
-
-        self._context.keeper.best.retain(BestPart(WHOLE_MODEL, validation), copy)
+        assert self._model is not None
+        views = self._model.learner.hosted.layout.views
+        self._context.keeper.best.retain_vector(
+            BestPart(WHOLE_MODEL, validation), parameters, views
+        )
 
     async def _begin_from_start(
         self,
@@ -273,6 +293,11 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     # --- leaving ---
 
+    async def _leave_when(self, interrupted: trio.Event) -> None:
+        """Do not wait for the end of a step that the shutdown has interrupted."""
+        await interrupted.wait()
+        self._left.set()
+
     async def drain(self, deadline_s: float) -> None:
         """Tell the members, let what is on its way end, and withdraw."""
         if self._peer is not None:
@@ -306,7 +331,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         halted = self._peer is not None and self._peer.divergence.halted
         return Progress(
             in_run=self._peer is not None,
-            role="trains" if self._peer is not None else "",
+            role="trains" if self._peer is not None and not self._problem else "",
             step=self._step,
             steps=self._run.training.steps,
             finished=self._peer is not None and self._peer.finished,

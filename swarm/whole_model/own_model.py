@@ -68,7 +68,7 @@ class OwnModel:
                 )
         if not found:
             return False
-        _, own = await compute.run_own(learner.snapshot)
+        _, own = await compute.run_own(learner.state)
         for checkpoint in found:
             manifest = checkpoint.manifest
             self._epoch = max(self._epoch, manifest.epoch)
@@ -91,7 +91,9 @@ class OwnModel:
         def load(tensors: Mapping[str, Tensor]) -> None:
             learner.load(tensors, trained=learner.trained)
 
-        return Part(self._part, learner.trained, learner.snapshot, load, facts=facts)
+        return Part(
+            self._part, learner.trained, learner.snapshot, load, facts=facts, live=learner.state
+        )
 
     async def offer(self, learner: Learner, averages: int, compute: ComputeThread) -> None:
         """Say that a batch is trained."""

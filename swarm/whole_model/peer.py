@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar, assert_never
@@ -50,6 +51,8 @@ class Hooks:
     left: Callable[[], None]
     retain: Callable[[Validation, Tensor], None] = lambda validation, parameters: None
     """Called on the compute thread with the parameters (n,) just evaluated, before they change."""
+    failed: Callable[[Exception], Awaitable[bool]] | None = None
+    """Called when a job raises; may wait. Returns whether it has dealt with the error."""
 
 
 class WholeModelPeer(Generic[EventT, EffectT]):
@@ -146,7 +149,14 @@ class WholeModelPeer(Generic[EventT, EffectT]):
 
     def _start(self, fn: Callable[..., Awaitable[Any]], *args: Any) -> None:
         assert self._nursery is not None
-        self._nursery.start_soon(fn, *args)
+        self._nursery.start_soon(self._run_job, fn, *args)
+
+    async def _run_job(self, fn: Callable[..., Awaitable[Any]], *args: Any) -> None:
+        try:
+            await fn(*args)
+        except Exception as error:
+            if self._hooks.failed is None or not await self._hooks.failed(error):
+                raise
 
     # --- members ---
 
@@ -163,10 +173,16 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         tensors: Sequence[WireTensor] = (),
         *,
         deadline_s: float,
+        rate_min: float = math.inf,
     ) -> MessageT:
         """Return a member's answer. Raises CALL_FAILURES."""
         answer = await self._caller.call(
-            peer, self.SERVICE, self.encode(message), tensors, deadline_s=deadline_s
+            peer,
+            self.SERVICE,
+            self.encode(message),
+            tensors,
+            deadline_s=deadline_s,
+            rate_min=rate_min,
         )
         with self._caller.guard.blaming(peer):
             said = self.decode_untrusted(answer.message)

@@ -1,0 +1,140 @@
+"""Large temporary tensors in files, and work on large tensors in blocks of bounded size.
+
+A spooled tensor is an ordinary CPU tensor whose memory is a mapped file. Pages that are touched
+stay resident until `release`, which the functions here call as they go. The file has no name, so
+it disappears with the last tensor that uses it, even after a crash.
+"""
+
+from __future__ import annotations
+
+import logging
+import mmap
+import os
+import tempfile
+import threading
+import weakref
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.swarm.hosting.progress import advance
+
+log = logging.getLogger(__name__)
+
+LARGE_BYTES: Final = 128 << 20
+"""Smaller states are copied in memory, which is faster."""
+BLOCK_ELEMENTS: Final = 1 << 19
+_UNDIVIDED_BLOCKS: Final = 8
+_FAULT_BYTES: Final = 2 << 20
+"""One page fault may map an aligned range of this size."""
+
+_addresses: Final = weakref.WeakKeyDictionary[mmap.mmap, int]()
+_lock: Final = threading.Lock()
+
+
+def is_large(byte_count: int) -> bool:
+    return byte_count >= LARGE_BYTES
+
+
+def spans(elements: int) -> list[slice]:
+    """Divide a vector into blocks. A short vector is a single block."""
+    if elements <= _UNDIVIDED_BLOCKS * BLOCK_ELEMENTS:
+        return [slice(0, elements)]
+    starts = range(0, elements, BLOCK_ELEMENTS)
+    return [slice(start, min(start + BLOCK_ELEMENTS, elements)) for start in starts]
+
+
+def blocks(tensor: Tensor) -> Iterator[Tensor]:
+    """Yield a tensor's elements in flat blocks, and release each block after its use."""
+    flat = tensor.detach().reshape(-1)
+    for span in spans(len(flat)):
+        yield (block := flat[span])
+        release(block)
+        advance()
+
+
+def empty(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
+    """Return an uninitialized vector: in a file in `folder` if it is large and fits there."""
+    byte_count = elements * dtype.itemsize
+    if folder is not None and is_large(byte_count):
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with tempfile.TemporaryFile(dir=folder) as file:
+                _reserve(file.fileno(), byte_count)
+                return _register(mmap.mmap(file.fileno(), byte_count)).view(dtype)
+        except OSError as error:
+            log.warning("temporary state stays in memory: bytes=%d reason=%s", byte_count, error)
+    return torch.empty(elements, dtype=dtype)
+
+
+def _reserve(descriptor: int, byte_count: int) -> None:
+    """Allocate the disk space now: with a mapped file, a full disk would end the process."""
+    if hasattr(os, "posix_fallocate"):
+        os.posix_fallocate(descriptor, 0, byte_count)
+        return
+    while byte_count:
+        byte_count -= os.write(descriptor, bytes(min(byte_count, _FAULT_BYTES)))
+        advance()
+
+
+def map_file(path: Path) -> Tensor:
+    """Return a file's bytes, which must not be modified. Raises OSError."""
+    with path.open("rb") as file:
+        return _register(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
+
+
+def _register(mapping: mmap.mmap) -> Tensor:
+    data = torch.frombuffer(mapping, dtype=torch.uint8)
+    with _lock:
+        _addresses[mapping] = data.data_ptr()
+    return data
+
+
+def release(tensor: Tensor) -> None:
+    """Drop a spooled tensor's pages from resident memory. Its values stay. Ignores other tensors."""
+    if not _addresses or not tensor.is_cpu:
+        return
+    with _lock:
+        mappings = list(_addresses.items())
+    for mapping, address in mappings:
+        offset = tensor.data_ptr() - address
+        if 0 <= offset < len(mapping):
+            start = max(0, offset - offset % mmap.PAGESIZE - _FAULT_BYTES)
+            end = min(len(mapping), offset + tensor.nbytes + _FAULT_BYTES)
+            mapping.madvise(mmap.MADV_DONTNEED, start, end - start)
+
+
+@torch.no_grad()
+def copy_into(target: Tensor, source: Tensor) -> None:
+    """Copy between tensors of the same shape, either of which may be spooled."""
+    if not _addresses or not target.is_contiguous():
+        target.copy_(source)
+        release(source)
+        advance()
+        return
+    for place, block in zip(blocks(target), blocks(source), strict=True):
+        place.copy_(block)
+
+
+def clone(vector: Tensor, folder: Path | None) -> Tensor:
+    """Return a CPU copy of a vector (n,), spooled if it is large."""
+    copied = empty(len(vector), vector.dtype, folder)
+    copy_into(copied, vector)
+    return copied
+
+
+class SpooledTensors(dict[str, Tensor]):
+    """Named tensors for code that looks up one at a time: each lookup releases the previous one."""
+
+    def __init__(self, tensors: Mapping[str, Tensor]) -> None:
+        super().__init__(tensors)
+        self._previous: Tensor | None = None
+
+    def __getitem__(self, name: str) -> Tensor:
+        if self._previous is not None:
+            release(self._previous)
+        self._previous = tensor = super().__getitem__(name)
+        return tensor
