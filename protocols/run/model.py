@@ -140,7 +140,7 @@ class HuggingFaceSpec:
 
     TOKENS: ClassVar[str] = "int32"
     """Dtype of a token on its way; a byte elsewhere."""
-    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files")
+    ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits")
     LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
 
     kind: Literal["huggingface"]
@@ -157,10 +157,16 @@ class HuggingFaceSpec:
     dtype: Literal["float32"] = "float32"
     lora: LoraSpec | None = None
     """Train adapters alone."""
+    base_bits: Literal[4, 8, 16, 32] = 32
+    """The most bits that a frozen weight keeps. 16 loses nothing of a model published in 16 bits."""
     files: Literal[1, 2] = 1
     """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index."""
     folder: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
     """Where the files are on this machine. Not hashed, and never sent."""
+
+    def __post_init__(self) -> None:
+        if self.lora is None and self.base_bits != 32:
+            raise SchemaError("base_bits", "applies to frozen weights, so it needs [model.lora]")
 
     @property
     def end_parameters(self) -> int:

@@ -49,12 +49,16 @@ class ScheduleSpec:
 class AdamWSpec(ScheduleSpec):
     """AdamW (arXiv:1711.05101)."""
 
+    ADDED: ClassVar[tuple[str, ...]] = (*ScheduleSpec.ADDED, "state_bits")
+
     kind: Literal["adamw"] = "adamw"
     beta1: Fraction = 0.9
     beta2: Fraction = 0.95
     eps: AboveZero = 1e-8
     weight_decay: NonNegative = 0.1
     """For matrices only; norms, biases and embeddings are not decayed."""
+    state_bits: Literal[8, 32] = 32
+    """With 8, the moments take 2 bytes per parameter instead of 8."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterable
+
 import torch
 from torch import Tensor
 
 from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.flat import SPAN_ELEMENTS
 
 
 def is_finite(values: Tensor) -> bool:
@@ -22,6 +26,18 @@ def largest(vector: Tensor) -> float:
         return 0.0
     low, high = torch.aminmax(vector)
     return max(-float(low), float(high))
+
+
+def largest_of(tensors: Iterable[Tensor]) -> float:
+    """Like `largest` for several tensors, with one wait for the device."""
+    ends = [end for tensor in tensors if tensor.numel() for end in torch.aminmax(tensor)]
+    return float(torch.stack(ends).abs().max()) if ends else 0.0
+
+
+def norm(vector: Tensor) -> float:
+    """Return the Euclidean norm. A single float32 sum would be 7 % too low at 400M elements."""
+    spans = vector.reshape(-1).split(SPAN_ELEMENTS)  # type: ignore[no-untyped-call]
+    return math.hypot(*torch.stack([torch.linalg.vector_norm(span) for span in spans]).tolist())
 
 
 def require_finite(*tensors: Tensor) -> None:

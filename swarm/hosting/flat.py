@@ -7,13 +7,24 @@ is fixed by names alone: decayed parameters first, so that weight decay is one s
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from typing import Final
 
 import torch
 from torch import Tensor, nn
 
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.hosting.schedule import is_decayed
+
+SPAN_ELEMENTS: Final = 1 << 20
+
+
+def spans(elements: int) -> Iterator[slice]:
+    """Divide a vector into spans, so that temporaries stay small and long loops report progress."""
+    for start in range(0, elements, SPAN_ELEMENTS):
+        advance()
+        yield slice(start, min(elements, start + SPAN_ELEMENTS))
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,4 +79,5 @@ class FlatLayout:
             for name, view in self.views(vector).items():
                 view.copy_(parameters[name])
                 parameters[name].data = view
+                advance()
         return vector

@@ -11,7 +11,9 @@ A stage of a pipeline is one use of it, an expert another, a whole model a third
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import functools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 import torch
@@ -19,10 +21,12 @@ from torch import Tensor, nn
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import OptimizerSpec
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.finite import largest, require_finite
-from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.hosting.finite import largest, largest_of, require_finite
+from murmura.swarm.hosting.flat import FlatLayout, spans
 from murmura.swarm.hosting.optimizers import MakeOptimizer, optimizer_of
+from murmura.swarm.hosting.progress import advance, watch_layers
 
 PARAMETERS: Final = "parameters"
 BUFFERS: Final = "buffers"
@@ -35,6 +39,7 @@ GRADIENT_MAX: Final = 1e15
 float32, is finite; and 65,536 of them can be summed. What peers send decides how large gradients are."""
 
 
+_LARGE_ELEMENTS: Final = 1 << 24
 _RANGE_MIN: Final = 1e30
 _RATE_MAX: Final = 1e15
 _PARAMETER_MAX: Final = 1e20
@@ -74,26 +79,46 @@ class HostedModule:
         self.weights = [named[piece.name] for piece in self.layout.pieces]
         make = optimizer if callable(optimizer) else optimizer_of(optimizer, self.module)
         self._optimizer = make(self.flat, self.layout.decayed_elements)
-        self._gradient = torch.zeros_like(self._computed)  # (n,), sum of what was counted
-        self.scratch = torch.empty_like(
-            self._computed
-        )  # (n,), for the gradient of the call in progress
+        self._gradient: Tensor | None = None
+        watch_layers(self.module)
+
+    @functools.cached_property
+    def scratch(self) -> Tensor:
+        """A vector (n,) for the caller's own use, allocated on demand."""
+        return torch.empty_like(self._computed)
 
     # --- the gradient ---
 
     def gradient(self) -> Tensor:
-        """Return the sum of what was counted, (n,): the accumulator itself. Read it before anything else counts."""
+        """Return the accumulator itself, (n,). It is valid until the next reset or step."""
+        if self._gradient is None:
+            self._gradient = torch.empty_like(self._computed)
+            for span in spans(self.layout.elements):
+                self._gradient[span].zero_()
         return self._gradient
 
     def reset_gradient(self) -> None:
-        """Discard all that was counted."""
-        self._gradient.zero_()
+        """Discard the accumulated gradient. A large accumulator is freed until it is needed again."""
+        if self.layout.elements >= _LARGE_ELEMENTS:
+            self._gradient = None
+            self.module.zero_grad()
+        elif self._gradient is not None:
+            self._gradient.zero_()
         self.counted = 0
 
     def accumulate(self, gradients: Sequence[Tensor]) -> None:
         """Add gradients, in the order of `weights`, to the sum without checking them."""
+        total = self.gradient()
         for piece, gradient in zip(self.layout.pieces, gradients, strict=True):
-            self._gradient[piece.start : piece.end].view(piece.shape).add_(gradient)
+            total[piece.start : piece.end].view(piece.shape).add_(gradient)
+
+    def backpropagate(self, loss: Tensor) -> None:
+        """Add the gradient of a loss to the sum, in place and unchecked. Reset it after an error."""
+        if self.weights[0].grad is None:
+            views = self.layout.views(self.gradient()).values()
+            for weight, view in zip(self.weights, views, strict=True):
+                weight.grad = view
+        torch.autograd.backward(loss, inputs=self.weights)
 
     def differentiate(
         self, y: Tensor, grad_y: Tensor, inputs: Sequence[Tensor], *, count: int
@@ -167,7 +192,7 @@ class HostedModule:
         with torch.no_grad():
             for held in (*self._optimizer.vectors().values(), *self._optimizer.scalars().values()):
                 held.zero_()
-            self.flat.copy_(parameters)
+            spool.copy_into(self.flat, parameters)
         self._changed()
         self.version = 0
         self.reset_gradient()
@@ -190,20 +215,47 @@ class HostedModule:
 
     # --- state ---
 
+    @contextmanager
+    def using(self, vector: Tensor) -> Iterator[None]:
+        """Compute with other parameters (n,) in this block, without a second copy on the device."""
+        own = self._computed
+        if (vector.device, vector.dtype) == (own.device, own.dtype):
+            try:
+                self._point_at(vector)
+                yield
+            finally:
+                self._point_at(own)
+        else:
+            saved = _on_host(own)
+            try:
+                own.copy_(vector.detach())
+                yield
+            finally:
+                own.copy_(saved)
+
+    def _point_at(self, vector: Tensor) -> None:
+        for weight, view in zip(self.weights, self.layout.views(vector).values(), strict=True):
+            weight.data = view
+
     def parameters(self) -> dict[str, Tensor]:
         """Return a copy of the parameters under their names, on the CPU."""
-        return self.layout.views(self.flat.detach().clone().cpu())
+        return self.layout.views(_on_host(self.flat))
+
+    def state(self) -> dict[str, Tensor]:
+        """Return everything that the next step depends on, as views that the next step changes."""
+        return self._named(Tensor.detach)
 
     def snapshot(self) -> dict[str, Tensor]:
-        """Return a copy of all that the next step depends on, on the CPU. The accumulator is not state: it is redone."""
+        """Return a copy of `state` on the CPU."""
+        return self._named(_on_host)
+
+    def _named(self, take: Callable[[Tensor], Tensor]) -> dict[str, Tensor]:
         named: dict[str, Tensor] = {}
         for group, vector in self._vectors().items():
-            views = self.layout.views(vector.detach().clone().cpu())
+            views = self.layout.views(take(vector))
             named |= {f"{group}/{name}": view for name, view in views.items()}
-        for name, scalar in self._scalars().items():
-            named[name] = scalar.clone().cpu()
-        for name, buffer in self.module.named_buffers():
-            named[f"{BUFFERS}/{name}"] = buffer.detach().clone().cpu()
+        named |= {name: take(scalar) for name, scalar in self._scalars().items()}
+        named |= {f"{BUFFERS}/{name}": take(b) for name, b in self.module.named_buffers()}
         return named | {STEP: torch.tensor(self.version, dtype=torch.int64)}
 
     def load(self, tensors: Mapping[str, Tensor]) -> None:
@@ -212,22 +264,17 @@ class HostedModule:
         Snapshots from before an optimizer's single numbers were kept have none of them. Zero is what each of torch's comes close
         to with time (the product of NAdam's momenta), or what its next step puts right (the rate of ASGD).
         """
-        views: dict[str, Tensor] = {}
-        for group, vector in self._vectors().items():
-            views |= {f"{group}/{name}": view for name, view in self.layout.views(vector).items()}
-        scalars = self._scalars()
-        if not scalars.keys() & tensors.keys():
+        views = self.state()
+        if (scalars := self._scalars()) and not scalars.keys() & tensors.keys():
             tensors = {**tensors, **{name: torch.zeros_like(s) for name, s in scalars.items()}}
-        views |= scalars | {f"{BUFFERS}/{name}": b for name, b in self.module.named_buffers()}
         expected = {name: (view.shape, view.dtype) for name, view in views.items()}
-        expected[STEP] = (torch.Size(), torch.int64)
         if expected != {name: (tensor.shape, tensor.dtype) for name, tensor in tensors.items()}:
             raise LocalProtocolError(
                 "the snapshot is not of this module: its names, shapes or dtypes differ"
             )
         with torch.no_grad():
             for name, view in views.items():
-                view.copy_(tensors[name])
+                spool.copy_into(view, tensors[name])
         self._changed()
         self.version = int(tensors[STEP])
         self.reset_gradient()
@@ -239,7 +286,12 @@ class HostedModule:
         return {PARAMETERS: self.flat, **self._optimizer.vectors()}
 
 
+def _on_host(tensor: Tensor) -> Tensor:
+    advance()
+    return tensor.detach().to("cpu", copy=True)
+
+
 def _require_summable(gradients: Sequence[Tensor]) -> None:
     """Refuse gradients that could make the step's sum, or its squared norm, infinite."""
-    if not all(largest(gradient) <= GRADIENT_MAX for gradient in gradients):  # true of NaN as well
+    if not largest_of(gradients) <= GRADIENT_MAX:  # true of NaN as well
         raise NonFiniteError("the gradient is not finite, or far larger than any honest one")

@@ -12,6 +12,7 @@ from torch import Tensor, nn
 
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.hosting.flat import FlatLayout, Piece
+from murmura.swarm.hosting.progress import advance
 
 _POLYNOMIALS: Final = (
     (8.0172, -22.941, 16.6113),
@@ -75,9 +76,12 @@ class FlatMuon:
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
         spec = self._spec
         self._exp_avg.lerp_(gradient, 1.0 - spec.momentum)
-        nesterov = gradient.lerp(self._exp_avg, spec.momentum)
         for stack in self._stacks:
-            updates = orthogonalize(torch.stack([_wide(nesterov, piece) for piece in stack]))
+            advance()
+            nesterov = _stacked(gradient, stack).lerp_(
+                _stacked(self._exp_avg, stack), spec.momentum
+            )
+            updates = orthogonalize(nesterov)
             for piece, update in zip(stack, updates, strict=True):
                 scale = math.sqrt(max(1.0, piece.shape[0] / piece.shape[1]))
                 weights = _wide(self._parameters, piece).mul_(1.0 - rate * spec.weight_decay)
@@ -89,6 +93,10 @@ class FlatMuon:
             self._parameters[span].addcdiv_(
                 self._exp_avg[span], denominator, value=-rate * scale / first
             )
+
+
+def _stacked(vector: Tensor, pieces: list[Piece]) -> Tensor:
+    return torch.stack([_wide(vector, piece) for piece in pieces])
 
 
 def _wide(vector: Tensor, piece: Piece) -> Tensor:

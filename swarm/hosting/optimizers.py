@@ -7,7 +7,6 @@ vectors that can be snapshotted as they are. torch's get the flat vector as thei
 from __future__ import annotations
 
 import functools
-import math
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol, TypeAlias, assert_never
 
@@ -16,6 +15,9 @@ from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec, OptimizerSpec, SgdSpec
 from murmura.protocols.run.optimizer import MuonSpec
+from murmura.swarm.hosting.adamw import FlatAdamW as FlatAdamW
+from murmura.swarm.hosting.adamw8 import FlatAdamW8
+from murmura.swarm.hosting.flat import spans
 from murmura.swarm.hosting.muon import FlatMuon
 from murmura.swarm.hosting.torch_state import STEP, state_form
 
@@ -38,7 +40,7 @@ class FlatOptimizer(Protocol):
         ...
 
     def scalars(self) -> Mapping[str, Tensor]:
-        """Return what else it keeps: single numbers by name, the very memory. What follows from `step` is not among them."""
+        """Return its other state, such as counters and block scales, without copying it."""
         ...
 
 
@@ -51,6 +53,8 @@ def optimizer_of(spec: OptimizerSpec, module: torch.nn.Module | None = None) -> 
 
     def make(parameters: Tensor, decayed_elements: int) -> FlatOptimizer:
         match spec:
+            case AdamWSpec(state_bits=8):
+                return FlatAdamW8(spec, parameters, decayed_elements=decayed_elements)
             case AdamWSpec():
                 return FlatAdamW(spec, parameters, decayed_elements=decayed_elements)
             case SgdSpec():
@@ -63,35 +67,6 @@ def optimizer_of(spec: OptimizerSpec, module: torch.nn.Module | None = None) -> 
                 assert_never(spec)
 
     return make
-
-
-class FlatAdamW:
-    """AdamW (arXiv:1711.05101): what torch.optim.AdamW computes, up to rounding."""
-
-    def __init__(self, spec: AdamWSpec, parameters: Tensor, *, decayed_elements: int) -> None:
-        self._spec = spec
-        self._parameters = parameters  # (n,), updated in place
-        self._decayed_elements = decayed_elements
-        self.exp_avg = torch.zeros_like(parameters)  # (n,)
-        self.exp_avg_sq = torch.zeros_like(parameters)  # (n,)
-
-    def vectors(self) -> Mapping[str, Tensor]:
-        return {"exp_avg": self.exp_avg, "exp_avg_sq": self.exp_avg_sq}
-
-    def scalars(self) -> Mapping[str, Tensor]:
-        return {}
-
-    @torch.no_grad()
-    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
-        spec = self._spec
-        self.exp_avg.lerp_(gradient, 1.0 - spec.beta1)
-        self.exp_avg_sq.mul_(spec.beta2).addcmul_(gradient, gradient, value=1.0 - spec.beta2)
-        self._parameters[: self._decayed_elements].mul_(1.0 - rate * spec.weight_decay)
-        root_correction = math.sqrt(1.0 - spec.beta2 ** (step + 1))
-        denominator = self.exp_avg_sq.sqrt().div_(root_correction).add_(spec.eps)
-        self._parameters.addcdiv_(
-            self.exp_avg, denominator, value=-rate / (1.0 - spec.beta1 ** (step + 1))
-        )
 
 
 class FlatSgd:
@@ -110,10 +85,12 @@ class FlatSgd:
 
     @torch.no_grad()
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
-        gradient = gradient.add(self._parameters, alpha=self._spec.weight_decay)
-        # The first gradient is taken whole, as torch does: momentum starts there and not at zero.
-        self.momentum.mul_(self._spec.momentum if step else 0.0).add_(gradient)
-        self._parameters.add_(self.momentum, alpha=-rate)
+        for span in spans(len(gradient)):
+            parameters, momentum = self._parameters[span], self.momentum[span]
+            decayed = gradient[span].add(parameters, alpha=self._spec.weight_decay)
+            # As in torch, the momentum starts at the first gradient.
+            momentum.mul_(self._spec.momentum if step else 0.0).add_(decayed)
+            parameters.add_(momentum, alpha=-rate)
 
 
 class TorchOptimizer:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import re
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -66,6 +66,12 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
             inject_adapter_in_model(config, network, adapter_name=_NAME)
     except ValueError as error:
         raise DataError(f"model.lora.targets: {str(error)[:200]}") from error
+    initialize_adapters(network)
+    return network
+
+
+def initialize_adapters(network: nn.Module) -> None:
+    """Give a model's adapters the initial values that all peers share. Raises DataError."""
     for name, parameter in network.named_parameters():
         if not parameter.requires_grad or parameter.device.type == "meta":
             continue
@@ -78,7 +84,6 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
             nn.init.zeros_(parameter)
         else:
             raise DataError(f"model.lora.targets: {name} is not of a linear layer or an embedding")
-    return network
 
 
 def linear_layers(network: nn.Module) -> tuple[str, ...]:
@@ -99,15 +104,46 @@ def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -
     """Add what adapters have learned to the weights of their model, and return that, as it was built."""
     from peft.tuners.lora import LoraModel
 
-    model: Any = network
-    ends = (model.get_input_embeddings(), model.get_output_embeddings())
-    prefixes = tuple(f"{name}." for name, module in model.named_modules() if module in ends)
-    if any(name.startswith(prefixes) for name in adapters):
+    if adapts_ends(network, adapters):
         untie(network)  # or the adapter of one end would change the other as well
     with _expected_warnings():
         tuner = LoraModel(network, _config(lora), _NAME)
         _load(network, adapters)
         return cast("nn.Module", tuner.merge_and_unload())
+
+
+def adapts_ends(network: Any, adapters: Iterable[str]) -> bool:
+    """Tell whether any of these adapters belongs to the embedding or the head."""
+    ends = (network.get_input_embeddings(), network.get_output_embeddings())
+    prefixes = tuple(f"{name}." for name, module in network.named_modules() if module in ends)
+    return any(name.startswith(prefixes) for name in adapters)
+
+
+class Merger:
+    """Like `merged`, one weight at a time. Takes over a network on the meta device. Raises DataError."""
+
+    def __init__(self, network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> None:
+        from peft.tuners.lora import LoraLayer
+
+        paths = {module: path for path, module in network.named_modules()}
+        _load(add_adapters(network, lora), adapters)
+        self._layers: dict[str, Any] = {
+            f"{paths[layer.get_base_layer()]}.{getattr(layer, 'parameter_name', 'weight')}": layer
+            for layer in network.modules()
+            if isinstance(layer, LoraLayer)
+        }
+
+    @torch.no_grad()
+    def merged(self, name: str, weight: Tensor) -> Tensor:
+        """Return a weight of the base model with its adapter added. Call it once per weight."""
+        if (layer := self._layers.pop(name, None)) is None:
+            return weight
+        owner, attribute = layer.get_base_layer(), name.rpartition(".")[2]
+        placeholder, result = getattr(owner, attribute), nn.Parameter(weight.float())
+        setattr(owner, attribute, result)
+        layer.merge()
+        setattr(owner, attribute, placeholder)
+        return result.detach()
 
 
 @offline()
@@ -162,8 +198,8 @@ def _load(network: nn.Module, adapters: Mapping[str, Tensor]) -> None:
     shapes = {name: parameter.shape for name, parameter in there.items()}
     if shapes != {name: tensor.shape for name, tensor in adapters.items()}:
         raise DataError("these are not the adapters of the whole model")
-    for name, parameter in there.items():
-        parameter.copy_(adapters[name])
+    values = {name: tensor.float().cpu() for name, tensor in adapters.items()}
+    network.load_state_dict(values, strict=False, assign=True)
 
 
 @contextmanager

@@ -6,19 +6,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
-import torch.nn.functional as F
 from safetensors import SafetensorError
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.config import config_error, open_config
+from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import weight_files
+from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.huggingface.recomputation import recomputing
+from murmura.swarm.huggingface.weights import Weights, fill
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.models.footprint import Activations, Savings
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig
@@ -27,8 +30,6 @@ PREFIX: Final = "network."
 """Of the parameters' names here, before those that `transformers` has for them."""
 WHOLE: Final = Cut(range(0), is_first=True, is_last=True)
 """Holds both ends, and whatever is between them."""
-_USUAL_DEVIATION: Final = 0.02
-_NOT_LEARNED: Final = -100
 _ANSWERS_MIN: Final = 2.0**-12
 """Tokens in a sequence, on average: fewer are not claimed by anybody whose data is right."""
 
@@ -44,24 +45,35 @@ class CausalLm(StageModule):
         super().__init__()
         self.network = network
         self._cut = cut
+        self.activations: Activations | None = None
+        """Their estimated size, which `activation_budget` limits."""
+        self.can_chunk = True
+
+    def savings(self, tokens: int) -> Savings:
+        """Choose how a microbatch stays within the budget."""
+        if self.activations is None or self.activation_budget is None:
+            return Savings()
+        return self.activations.savings(tokens, self.activation_budget)
 
     def forward(self, x: Tensor) -> Tensor:
         """Map tokens or activations (B, T, width) to activations or logits."""
-        given = {"input_ids": _tokens(x)} if self._cut.is_first else {"inputs_embeds": x}
-        if self._cut.is_last:
-            return cast("Tensor", self.network(**given, use_cache=False).logits)
-        base = getattr(self.network, str(self.network.base_model_prefix))
-        return cast("Tensor", base(**given, use_cache=False).last_hidden_state)
+        with recomputing(self.network, self.savings(x.size(0) * x.size(1)).recomputed_layers):
+            if self._cut.is_last:
+                return cast("Tensor", self.network(**self._inputs(x), use_cache=False).logits)
+            base = getattr(self.network, str(self.network.base_model_prefix))
+            return cast("Tensor", base(**self._inputs(x), use_cache=False).last_hidden_state)
 
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,).
 
         Of conversations (`swarm.data.sequences`) the mean of all these is that over the step's answer tokens.
         """
-        logits = self(x).transpose(1, 2)  # (B, vocabulary, T)
-        learned = targets.long().masked_fill(targets < 0, _NOT_LEARNED)
-        losses = F.cross_entropy(logits, learned, ignore_index=_NOT_LEARNED, reduction="none")
-        return losses.mean(dim=1) * _share_of_answers(targets)
+        predicts = targets >= 0
+        losses, _ = token_losses(self, predicts, targets[predicts].long(), **self._inputs(x))
+        return row_sums(losses, predicts) / targets.size(1) * _share_of_answers(targets)
+
+    def _inputs(self, x: Tensor) -> dict[str, Tensor]:
+        return {"input_ids": _tokens(x)} if self._cut.is_first else {"inputs_embeds": x}
 
 
 def _tokens(x: Tensor) -> Tensor:
@@ -78,22 +90,55 @@ def _share_of_answers(targets: Tensor) -> Tensor:
 
 
 @offline()
-def build_whole(folder: Path, *, seed: int, tied: bool | None = None, files: int = 2) -> CausalLm:
-    """Build the model of a folder in float32, on the CPU. Without weights there, they depend on the seed alone. Raises DataError.
+def build_whole(
+    folder: Path,
+    *,
+    seed: int,
+    tied: bool | None = None,
+    files: int = 2,
+    frozen_bits: int | None = None,
+) -> CausalLm:
+    """Build a folder's model on the CPU. Without weights, it is drawn from the seed. Raises DataError.
 
     Args:
-      tied: whether embedding and output are to be one matrix; None: as the folder has it.
+      tied: whether the embedding and the head are one matrix; None: as in the folder.
       files: the run's `model.files`.
+      frozen_bits: freeze the weights and keep at most this many bits of each.
     """
     config = open_config(folder, tied=tied)
-    weights = weight_files(folder, files)
-    if not weights:
-        return _from_seed(config, seed)
-    count_parameters(config)  # reports a bad config before the weights are read
-    network = _with_weights(open_config(folder), weights)
-    if not config.tie_word_embeddings:
-        untie(network)
-    return CausalLm(network)
+    if not weight_files(folder, files):
+        module = CausalLm(bare(config))
+        redraw(module, CausalLm(bare(config, 1)), config, seed)
+        return module.train()
+    network = skeleton(config)
+    fill(network, open_weights(folder, files, network), frozen_bits)
+    return CausalLm(network).train()
+
+
+@offline()
+def skeleton(config: PreTrainedConfig) -> Any:
+    """Build a model whose parameters are on the meta device. Its buffers are real. Raises DataError."""
+    from accelerate import init_empty_weights
+
+    with init_empty_weights(include_buffers=False):
+        network: Any = bare(config)
+    network.tie_weights()
+    return network
+
+
+@offline()
+def open_weights(
+    folder: Path, files: int, network: nn.Module, *, partial: bool = False
+) -> Weights | dict[str, Tensor]:
+    """Return the tensors for a whole network or a stage, to be read on demand. Raises DataError."""
+    config, paths = open_config(folder), weight_files(folder, files, partial=partial)
+    weights = Weights(paths, skeleton(config), tied=config.tie_word_embeddings)
+    if weights.covers(network):
+        return weights
+    # The library may split tensors or supply defaults. Otherwise it reports what is missing.
+    loaded = _with_weights(config, paths)
+    untie(loaded)
+    return loaded.state_dict()
 
 
 def untie(network: Any) -> None:
@@ -150,17 +195,3 @@ def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
             f"the weights in {files[0].parent} lack {len(lacking)} tensors of the model, {lacking[0]} among them"
         )
     return cast("nn.Module", network).train()
-
-
-def _from_seed(config: PreTrainedConfig, seed: int) -> CausalLm:
-    """Draw the weights as all kinds of models here do, so that peers begin with the same bits.
-
-    What an architecture does not draw, such as the ones of a norm, stays: it is the same in two that are built.
-    """
-    module, other = CausalLm(bare(config)), CausalLm(bare(config, 1))
-    deviation = float(getattr(config, "initializer_range", 0.0) or _USUAL_DEVIATION)
-    others = dict(other.named_parameters())
-    for name, parameter in module.named_parameters():
-        if not torch.equal(parameter, others[name]):
-            fill_uniform(parameter, name=name, deviation=deviation, seed=seed)
-    return module.train()

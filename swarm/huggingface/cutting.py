@@ -13,14 +13,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
-from safetensors import SafetensorError, safe_open
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, bare, build_whole
+from murmura.swarm.huggingface.causal_lm import CausalLm, bare, build_whole, open_weights, skeleton
 from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.models.cut import Cut, cut_of
 
 if TYPE_CHECKING:
@@ -78,19 +79,21 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
 
 
 @offline()
-def build_cut(folder: Path, cut: Cut, *, seed: int, files: int = 2) -> CausalLm:
-    """Build one stage of a folder's model, with its own weights alone where that can be. Raises DataError."""
-    from accelerate import init_empty_weights
-
+def build_cut(
+    folder: Path, cut: Cut, *, seed: int, files: int = 2, frozen_bits: int | None = None
+) -> CausalLm:
+    """Build one stage like `build_whole`, without the other stages' weights. Raises DataError."""
     check_cut(folder)
     config = open_config(folder, tied=False)
-    weights = weight_files(folder, files)
-    if weights:
-        with init_empty_weights(include_buffers=False):
-            stage = cut_network(bare(config), cut)
-        if _fill(stage, weights, output_of(config)):
-            return stage.train()
-    # Drawn weights, or files whose tensors the library puts together in another way: the whole, for a moment.
+    stage = cut_network(skeleton(config), cut).train()
+    if weight_files(folder, files, partial=True):
+        fill(stage.network, open_weights(folder, files, stage.network, partial=True), frozen_bits)
+        return stage
+    other = cut_network(skeleton(config), cut)
+    if initialize(stage.network, 0) and initialize(other.network, 1):
+        redraw(stage, other, config, seed)
+        return stage
+    # This architecture sets some parameters in its constructor.
     return cut_network(build_whole(folder, seed=seed, tied=False, files=files).network, cut).train()
 
 
@@ -102,33 +105,6 @@ def output_of(config: PreTrainedConfig) -> tuple[str, str]:
     ends = network.get_output_embeddings(), network.get_input_embeddings()
     output, embedding = (names[id(end.weight)] for end in ends)
     return output, embedding
-
-
-def _fill(stage: CausalLm, files: list[Path], ends: tuple[str, str]) -> bool:
-    """Read the stage's tensors, and no others; False when one is not there under its name."""
-    found: dict[str, Tensor] = {}
-    wanted = {name.removeprefix(PREFIX): name for name, _ in stage.named_parameters()}
-    base = (
-        f"{stage.network.base_model_prefix}."  # some files leave it out, those of gpt2 among them
-    )
-    try:
-        for path in files:
-            with safe_open(path, framework="pt") as file:
-                there = file.keys()
-                names = {base + name: name for name in there} | {name: name for name in there}
-                for name, own in wanted.items():
-                    if name in names:
-                        found[own] = file.get_tensor(names[name]).float()
-                output, embedding = ends
-                if output in wanted and output not in names and embedding in names:
-                    found.setdefault(wanted[output], file.get_tensor(names[embedding]).float())
-    except (SafetensorError, OSError) as error:
-        raise DataError(f"the weights in {files[0].parent} cannot be read: {error}") from error
-    shapes = {name: parameter.shape for name, parameter in stage.named_parameters()}
-    if shapes != {name: tensor.shape for name, tensor in found.items()}:
-        return False
-    stage.load_state_dict(found, strict=False, assign=True)
-    return True
 
 
 @functools.lru_cache(maxsize=8)

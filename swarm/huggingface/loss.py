@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any, Final
 
 import torch
@@ -11,6 +12,9 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import IGNORED, PADDING
 from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
+from murmura.swarm.huggingface.recomputation import chunked_cross_entropy, logits_of, recomputing
+
+log = logging.getLogger(__name__)
 
 _MEAN_TARGETS_MIN: Final = 2.0**-24
 
@@ -27,12 +31,8 @@ def example_losses(module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
     mean_targets = targets[:, 0].view(torch.float32).clamp(min=_MEAN_TARGETS_MIN)
     labels = F.pad(targets[:, 1:].long(), (0, 1), value=IGNORED)
     predicts = labels != IGNORED
-    output = _forward(network, x, predicts)
-    logits = output.logits.flatten(0, 1)
-    if len(logits) == labels.numel():  # the model did not call its output layer
-        logits = logits[predicts.flatten()]
-    losses = F.cross_entropy(logits.float(), labels[predicts], reduction="none")
-    rows = losses.new_zeros(labels.shape).masked_scatter(predicts, losses).sum(dim=1) / mean_targets
+    losses, output = _forward(module, x, predicts, labels[predicts])
+    rows = row_sums(losses, predicts) / mean_targets
     if module.training and (router_loss := getattr(output, "aux_loss", None)) is not None:
         rows = rows + router_loss_weight(network.config) * router_loss
     return rows
@@ -54,25 +54,67 @@ def check_loss_in_pipeline(config: Any) -> None:
         )
 
 
-def _forward(network: Any, x: Tensor, predicts: Tensor) -> Any:
+def row_sums(losses: Tensor, predicts: Tensor) -> Tensor:
+    """Add up the losses (N,) of the positions in a mask (B, T), by row."""
+    return losses.new_zeros(predicts.shape).masked_scatter(predicts, losses).sum(dim=1)
+
+
+def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[Tensor, Any]:
     # Padding is on the right, where causal attention ignores it. Only the router loss needs a mask.
     if x.is_floating_point():
-        return _predict(network, predicts, inputs_embeds=x)
-    tokens = x.long().clamp(min=0)
-    if not can_pack(network.config, x.size(1)):
-        return _predict(network, predicts, input_ids=tokens, attention_mask=(x != PADDING).long())
+        return token_losses(module, predicts, labels, inputs_embeds=x)
+    tokens, config = x.long().clamp(min=0), module.network.config
+    if not can_pack(config, x.size(1)):
+        mask = (x != PADDING).long()
+        return token_losses(module, predicts, labels, input_ids=tokens, attention_mask=mask)
     pack = Pack(tokens, predicts)
-    with packed_attention(network.config):
-        return _predict(
-            network, pack.predicts, input_ids=pack.tokens, position_ids=pack.positions, pack=pack
-        )
+    inputs = {"input_ids": pack.tokens, "position_ids": pack.positions, "pack": pack}
+    with packed_attention(config):
+        return token_losses(module, pack.predicts, labels, **inputs)
 
 
-def _predict(network: Any, predicts: Tensor, **inputs: Any) -> Any:
-    """Run the model's own forward, which may scale or cap logits, on the needed positions only."""
+def token_losses(
+    module: Any, predicts: Tensor, labels: Tensor, **inputs: Any
+) -> tuple[Tensor, Any]:
+    """Return the cross entropy (N,) at the positions in a mask (B, T), and the model's output.
+
+    Args:
+      module: a `CausalLm`, whose memory limit is respected.
+    """
+    network, savings = module.network, module.savings(predicts.numel())
+    with recomputing(network, savings.recomputed_layers):
+        if savings.chunked_loss and module.can_chunk and len(labels):
+            output, states = _predict(network, predicts, inputs, positions=1)
+            if states is not None and _has_known_head(network, states, output.logits):
+                return chunked_cross_entropy(network, states, labels), output
+            log.warning("the loss of a %s model cannot be chunked", network.config.model_type)
+            module.can_chunk = False
+        output, states = _predict(network, predicts, inputs)
+    logits = output.logits[predicts] if states is None else output.logits.flatten(0, 1)
+    return F.cross_entropy(logits.float(), labels, reduction="none"), output
+
+
+@torch.no_grad()
+def _has_known_head(network: Any, states: Tensor, first_logits: Tensor) -> bool:
+    ours = logits_of(network, states[None, :1]).float()
+    return ours.shape == first_logits.shape and torch.allclose(
+        ours, first_logits.float(), atol=1e-6, equal_nan=True
+    )
+
+
+def _predict(
+    network: Any, predicts: Tensor, inputs: dict[str, Any], positions: int | None = None
+) -> tuple[Any, Tensor | None]:
+    """Run the model's own forward, with logits only for the first `positions` of the mask.
+
+    Also returns the head's input for all of the mask, or None if the model did not call its head.
+    """
+    states: Tensor | None = None
 
     def select(_: nn.Module, args: tuple[Tensor, ...]) -> Tensor:
-        return args[0][predicts][None]
+        nonlocal states
+        states = args[0][predicts]
+        return states[None, :positions]
 
     with network.get_output_embeddings().register_forward_pre_hook(select):
-        return network(**inputs, use_cache=False)
+        return network(**inputs, use_cache=False), states

@@ -19,6 +19,7 @@ from murmura.swarm.huggingface.cutting import build_cut
 from murmura.swarm.huggingface.folder import has_weights
 from murmura.swarm.huggingface.targets import add_stage_adapters
 from murmura.swarm.models.cut import Cut
+from murmura.swarm.models.footprint import Activations
 
 __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count_parameters"]
 
@@ -28,12 +29,14 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     folder = Path(spec.folder)
     if spec.lora is not None and not has_weights(folder, spec.files):
         raise DataError(f"{folder} has no weights, and adapters alone make no model")
+    bits = None if spec.lora is None else spec.base_bits
     if cut.is_first and cut.is_last:
-        module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files)
+        module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files, frozen_bits=bits)
         if spec.lora is not None:
             add_adapters(module.network, spec.lora)
     else:
-        module = build_cut(folder, cut, seed=seed, files=spec.files)
+        module = build_cut(folder, cut, seed=seed, files=spec.files, frozen_bits=bits)
         if spec.lora is not None:
             add_stage_adapters(module.network, spec.lora, cut)
+    module.activations = Activations.of(spec, cut)
     return module

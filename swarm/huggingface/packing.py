@@ -7,7 +7,7 @@ runs on each example separately. The result equals that of the padded batch.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 import torch
@@ -65,13 +65,18 @@ class Pack:
         return torch.cat([outputs[0], *(rest[:, self._prefix :] for rest in outputs[1:])], dim=1)
 
 
-@contextmanager
-def packed_attention(config: Any) -> Iterator[None]:
+def packed_attention(config: Any) -> AbstractContextManager[None]:
     """Within this block the model's forward takes `pack=Pack(...)`."""
     from transformers import AttentionInterface
 
     AttentionInterface.register(_ATTENTION, _attend)
-    before, config._attn_implementation = config._attn_implementation, _ATTENTION
+    return attention(config, _ATTENTION)
+
+
+@contextmanager
+def attention(config: Any, implementation: str) -> Iterator[None]:
+    """Use another attention implementation within this block."""
+    before, config._attn_implementation = config._attn_implementation, implementation
     try:
         yield
     finally:

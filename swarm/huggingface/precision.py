@@ -13,6 +13,7 @@ from safetensors import SafetensorError, safe_open
 from torch import Tensor
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.finite import largest
 
 _DTYPES: Final = {"F32": "float32", "BF16": "bfloat16", "F16": "float16"}
 
@@ -22,7 +23,7 @@ def stored_dtype(files: Iterable[Path]) -> str:
     counts = Counter({"F32": 0})
     for path in files:
         try:
-            with safe_open(path, framework="pt") as file:
+            with safe_open(path, framework="pt", backend="pread") as file:
                 for tensor in map(file.get_slice, file.keys()):
                     counts[tensor.get_dtype()] += math.prod(tensor.get_shape())
         except SafetensorError as error:
@@ -30,11 +31,16 @@ def stored_dtype(files: Iterable[Path]) -> str:
     return _DTYPES.get(counts.most_common(1)[0][0], "float32")
 
 
-def converted(tensor: Tensor, dtype: str) -> Tensor:
-    """Round a tensor to a type. Raises DataError if its values do not fit."""
+def check_dtype(dtype: str) -> None:
+    """Raises DataError."""
     if dtype not in _DTYPES.values():
         raise DataError(f"the dtype must be one of {', '.join(_DTYPES.values())}")
+
+
+def converted(tensor: Tensor, dtype: str) -> Tensor:
+    """Round a tensor to a type. Raises DataError if its values do not fit."""
+    tensor = tensor.detach()
     result = tensor.to(getattr(torch, dtype))
-    if result.isinf().any() and not tensor.isinf().any():
+    if math.isinf(largest(result)) and not math.isinf(largest(tensor)):
         raise DataError(f"the weights overflow {dtype}: use `murmura export PATH --dtype float32`")
     return result

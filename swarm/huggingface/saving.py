@@ -15,16 +15,14 @@ from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, Turns
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, merged, save_adapters
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, save_adapters
 from murmura.swarm.huggingface.allowlist import (
     allowed_generation_config,
     allowed_tokenizer_config,
     selects_hub_kernel,
 )
 from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
-from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.export_config import export_config
-from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import (
     CONFIG,
     GENERATION_CONFIG,
@@ -34,18 +32,19 @@ from murmura.swarm.huggingface.folder import (
     small_files_among,
     weight_files,
 )
-from murmura.swarm.huggingface.network import PREFIX, bare, build_whole
+from murmura.swarm.huggingface.network import PREFIX
 from murmura.swarm.huggingface.offline import offline
-from murmura.swarm.huggingface.precision import converted, stored_dtype
+from murmura.swarm.huggingface.precision import check_dtype, converted, stored_dtype
+from murmura.swarm.huggingface.shards import STAGING, write_shards
 from murmura.swarm.huggingface.stopping import stop_tokens
 from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
+from murmura.swarm.huggingface.trained import TrainedModel
 from murmura.swarm.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
 
 ABOUT: Final = "murmura.json"
 """Which run the model comes from, beside what other programs read."""
-_SHARD: Final = "5GB"
 _FILTERS: Final = {
     GENERATION_CONFIG: allowed_generation_config,
     "special_tokens_map.json": allowed_tokenizer_config,
@@ -69,7 +68,7 @@ def save_folder(
 
     Args:
       model: the run's; config and tokenizer are taken from its folder.
-      parameters: all that is trained, under the names in the run.
+      parameters: all that is trained, under the names in the run. May be lazy.
       merge: write the whole model also where adapters are trained.
       turns: it has learned from conversations, with this around their texts.
       dtype: of the weights. By default a whole model trained on `examples` keeps the type of its
@@ -78,35 +77,39 @@ def save_folder(
     """
     if path.exists() and not path.is_dir():
         raise DataError(f"{path} is a file: name a folder for this run's model")
-    if path.is_dir() and any(path.iterdir()) and not (path / ABOUT).exists():
+    if (
+        path.is_dir()
+        and {file.name for file in path.iterdir()} - {STAGING}
+        and not (path / ABOUT).exists()
+    ):
         raise DataError(f"{path} holds something else: name a new folder")
     if merge and model.lora is None:
         raise DataError("this run trains the whole model: there is nothing to merge")
     source = Path(model.folder)
-    named = {name.removeprefix(PREFIX): tensor for name, tensor in parameters.items()}
     adapts = model.lora is not None and not merge
     _check_export(path, source, adapts=adapts)
     if not dtype and isinstance(data, ExamplesSpec) and not adapts:
-        dtype = stored_dtype(weight_files(source, model.files))
+        dtype = stored_dtype(weight_files(source, model.files, partial=True))
     dtype = dtype or "float32"
-    if adapts:
-        named = {name: converted(tensor, dtype) for name, tensor in named.items()}
-    network = None if adapts else _rounded(_whole(model, named), dtype)
+    check_dtype(dtype)
+    trained = None if adapts else TrainedModel(model, parameters)
     chat = data.chat if isinstance(data, ExamplesSpec) else turns
     stops, template = _trained_format(source, chat, data)
-    path.mkdir(parents=True, exist_ok=True)
-    # First, so that a folder that was broken off is known as ours.
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
         told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode(chat)
-    _write_json(path / ABOUT, told)
-    if network is None:
+    # ABOUT comes early, so that an interrupted export is recognized as ours.
+    if trained is None:
         assert model.lora is not None
+        named = {name.removeprefix(PREFIX): converted(t, dtype) for name, t in parameters.items()}
+        path.mkdir(parents=True, exist_ok=True)
+        _write_json(path / ABOUT, told)
         save_adapters(path, source, model.lora, named)
     else:
-        with quietly():
-            network.save_pretrained(path, max_shard_size=_SHARD)
-        _write_json(path / CONFIG, export_config(source, network, dtype) | stops)
+        write_shards(path, trained, dtype)
+        _write_json(path / ABOUT, told)
+        _write_json(path / CONFIG, export_config(source, trained.network, dtype) | stops)
+        _write_json(path / GENERATION_CONFIG, trained.network.generation_config.to_diff_dict())
     _copy_small_files(source, path)
     if stops:
         file = path / GENERATION_CONFIG
@@ -132,29 +135,6 @@ def _trained_format(
         template = plain_template_for(tokenizer, labels=chat.template == "labelled")
     stops = stop_tokens(source, tokenizer, chat)
     return ({} if stops == end_tokens(source) else {"eos_token_id": list(stops)}), template
-
-
-def _rounded(network: Any, dtype: str) -> Any:
-    for parameter in network.parameters():
-        parameter.data = converted(parameter.data, dtype)
-    return network
-
-
-def _whole(model: HuggingFaceSpec, named: Mapping[str, Tensor]) -> Any:
-    """Return the library's own model with what was trained in it."""
-    if model.lora is not None:
-        network = build_whole(
-            Path(model.folder), seed=0, tied=model.tied, files=model.files
-        ).network
-        return merged(network, model.lora, named)
-    network = bare(open_config(Path(model.folder), tied=model.tied))
-    unknown = network.load_state_dict(dict(named), strict=False).unexpected_keys
-    lacking = {name for name, _ in network.named_parameters()} - named.keys()
-    if unknown or lacking:
-        raise DataError(
-            f"these are not the parameters of the whole model: {min([*unknown, *lacking])}"
-        )
-    return network
 
 
 def _check_export(path: Path, source: Path, *, adapts: bool) -> None:

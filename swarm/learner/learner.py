@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 import torch
 from torch import Tensor
 
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.hosting import finite
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.sample import Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
-
-log = logging.getLogger(__name__)
 
 _LATE_WARMUP_STEPS: Final = 8
 
@@ -44,25 +43,30 @@ class Learner:
 
     Args:
       seed: of the initial weights: the run's where all start alike, the peer's own where they are to start independently.
+      room_bytes: host memory for activations, if known. A GPU's is measured.
     """
 
     def __init__(
-        self, run: RunSpec, task: Task, batches: Batches, *, seed: int, device: str = "cpu"
+        self,
+        run: RunSpec,
+        task: Task,
+        batches: Batches,
+        *,
+        seed: int,
+        device: str = "cpu",
+        room_bytes: int | None = None,
     ) -> None:
         self._run = run
         self._task = task
         self._seed = seed
-        self._device = device
-        self._at_once = task.at_once
-        """Samples whose gradient is computed together."""
         self.batches = batches
         self.trained = 0
         """Batches, also those before a roll-back: the position in the data and in the schedule."""
         self._writing = Turns()
-        self.hosted = self._new()
-
-    def _new(self) -> HostedModule:
-        return HostedModule(self._task.build(self._seed), self._run.optimizer, device=self._device)
+        self.hosted = HostedModule(task.build(seed), run.optimizer, device=device)
+        self._microbatches = Microbatches(run, self.hosted, task.at_once, room_bytes)
+        module = self.hosted.module
+        self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
 
     @property
     def flat(self) -> Tensor:
@@ -78,8 +82,9 @@ class Learner:
         """Learn from the next batch."""
         batch = self.batches(self.trained)
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
+        trained = self._train(batch, rate)
         self.trained += 1
-        return self._train(batch, rate)
+        return trained
 
     def train_samples(
         self, positions: Sequence[int], *, progress: float, scale: float
@@ -99,9 +104,9 @@ class Learner:
 
     def _train(self, batch: Batch, rate: float) -> TrainedBatch:
         hosted, started_s = self.hosted, time.perf_counter()
-        value, gradient = self._within_memory(batch.to(hosted.device))
+        value, gradient = self._microbatches.retrying(lambda: self._differentiate(batch))
         gradient_s = time.perf_counter() - started_s
-        norm = float(torch.linalg.vector_norm(gradient))
+        norm = finite.norm(gradient)
         if not (math.isfinite(value) and math.isfinite(norm)):
             hosted.reset_gradient()
             return TrainedBatch(value, finite=False)
@@ -116,49 +121,30 @@ class Learner:
         return TrainedBatch(value, finite=True, gradient_s=gradient_s)
 
     def _differentiate(self, batch: Batch) -> tuple[float, Tensor]:
-        """Return the mean loss over a batch and its gradient (n,), computed in as many parts as the task wants."""
-        hosted, value = self.hosted, 0.0
-        for part in batch.parts(self._at_once):
-            share = len(part.x) / len(batch.x)
-            with precision(hosted.device):
-                loss = self._task.loss(hosted.module, part) * share
-            gradients = torch.autograd.grad(loss, hosted.weights)
-            value += float(loss.detach())
-            if share == 1.0:
-                return value, hosted.layout.flatten(gradients, out=hosted.scratch)
-            hosted.accumulate(gradients)
-            del gradients  # before the next microbatch allocates its own
-        return value, hosted.gradient()
-
-    def _within_memory(self, batch: Batch) -> tuple[float, Tensor]:
-        """Differentiate, in smaller and smaller parts while the device has no room for them. Raises torch.OutOfMemoryError."""
-        while True:
-            try:
-                return self._differentiate(batch)
-            except torch.OutOfMemoryError:
-                at_once = min(self._at_once or len(batch.x), len(batch.x))
-                if at_once == 1:
-                    raise
-            # Outside of the handler: its traceback holds what there was no room for.
-            self._at_once = at_once // 2
+        """Return the mean loss over a batch and its gradient (n,)."""
+        values = []
+        try:
+            for loss in self._losses(batch):
+                self.hosted.backpropagate(loss)
+                values.append(loss.detach())
+        except BaseException:
             self.hosted.reset_gradient()
-            if self.hosted.device.type == "cuda":
-                torch.cuda.empty_cache()
-            log.warning("out of memory: samples_at_once=%d device=%s", self._at_once, self._device)
+            raise
+        return sum(torch.stack(values).tolist()), self.hosted.gradient()
+
+    def _losses(self, batch: Batch) -> Iterator[Tensor]:
+        """Yield each microbatch's share of the mean loss."""
+        hosted = self.hosted
+        for part in self._microbatches.split(batch):
+            with precision(hosted.device):
+                loss = self._task.loss(hosted.module, part.to(hosted.device))
+            yield loss * (len(part.x) / len(batch.x))
 
     @torch.no_grad()
     def loss_on(self, vector: Tensor, batch: Batch) -> float:
-        """Return what the model would lose on a batch with these parameters (n,)."""
-        own = self.flat.clone()
-        try:
-            self.flat.copy_(vector)
-            parts = batch.to(self.hosted.device).parts(self._at_once)
-            lost = [
-                float(self._task.loss(self.hosted.module, part)) * len(part.x) for part in parts
-            ]
-            return sum(lost) / len(batch.x)
-        finally:
-            self.flat.copy_(own)
+        """Return the mean loss over a batch with these parameters (n,)."""
+        with self.hosted.using(vector):
+            return self._microbatches.retrying(lambda: sum(map(float, self._losses(batch))))
 
     def evaluate(self, *, writes: bool = False) -> Evaluation:
         """Look at held-out samples.
@@ -167,7 +153,10 @@ class Learner:
           writes: a model of text also writes a few words, if it has not just done so.
         """
         module = self.hosted.module
-        found = self._task.evaluate(module)
+        with precision(self.hosted.device):
+            found = self._microbatches.retrying(
+                lambda: self._task.evaluate(module, self._microbatches.split)
+            )
         if not writes:
             return found
         last = self.trained >= self._run.training.steps
@@ -177,20 +166,32 @@ class Learner:
 
     @torch.no_grad()
     def evaluate_on(self, vector: Tensor, *, writes: bool = False) -> Evaluation:
-        """Look at held-out samples with these parameters (n,)."""
-        own = self.flat.clone()
-        try:
-            self.flat.copy_(vector)
+        """Evaluate these parameters (n,) instead of the model's own."""
+        with self.hosted.using(vector):
             return self.evaluate(writes=writes)
-        finally:
-            self.flat.copy_(own)
 
     @torch.no_grad()
     def replace_parameters(self, vector: Tensor | None) -> None:
-        """Go on from these parameters (n,), or from the initial ones, with a new optimizer state."""
-        self.hosted = self._new()
-        if vector is not None:
-            self.flat.copy_(vector)
+        """Restart in place from these parameters (n,), or the initial ones, with a new optimizer state."""
+        if vector is None:
+            self._initialize()
+        self.hosted.restart(self.flat if vector is None else vector)
+        for name, buffer in self.hosted.module.named_buffers():
+            buffer.copy_(self._initial_buffers[name])
+
+    def _initialize(self) -> None:
+        if isinstance(self._run.model, HuggingFaceSpec) and self._run.model.lora:
+            from murmura.swarm.huggingface.adapters import initialize_adapters
+
+            initialize_adapters(self.hosted.module.get_submodule("network"))
+        else:
+            initial = self._task.build(self._seed)  # on the host
+            for name, parameter in self.named_parameters():
+                parameter.copy_(initial.get_parameter(name))
+
+    def state(self) -> tuple[int, Mapping[str, Tensor]]:
+        """Like `snapshot`, but with views that the next step changes."""
+        return self.trained, self.hosted.state()
 
     def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
         """Return batches trained and copies of all that training depends on."""

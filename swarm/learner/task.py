@@ -14,10 +14,10 @@ import logging
 import math
 import random
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 import torch
 import torch.nn.functional as F
@@ -46,6 +46,7 @@ from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_o
 from murmura.swarm.learner.preview import preview
 from murmura.swarm.learner.sample import Sample
 from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.footprint import microbatch_tokens
 from murmura.swarm.models.registry import build_stage, build_whole
 
 log = logging.getLogger(__name__)
@@ -54,8 +55,9 @@ _EVALUATED_AT_ONCE: Final = 1024
 _COUNTER: Final = struct.Struct("<QQ")
 _LOGITS_MAX: Final = 1 << 25
 """Numbers that a model with a large vocabulary returns at once; with their gradients they take 16 bytes each."""
-_HIDDEN_STATES_MAX: Final = 1 << 24
-"""Tokens x layers x width in a microbatch of examples: about 2 GB of activations."""
+
+Splitter: TypeAlias = Callable[[Batch], Iterator[Batch]]
+"""Divides a batch into microbatches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +108,7 @@ class Task(Protocol):
         """Return the mean loss over a batch, ()."""
         ...
 
-    def evaluate(self, module: nn.Module) -> Evaluation:
+    def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
         """Look at held-out samples."""
         ...
 
@@ -175,14 +177,13 @@ class ClassificationTask:
         return F.cross_entropy(module(batch.x), batch.y)
 
     @torch.no_grad()
-    def evaluate(self, module: nn.Module) -> Evaluation:
+    def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
         test, device = self._split.test, device_of(module)
         loss = right = 0.0
         module.eval()
         try:
-            for start in range(0, len(test), _EVALUATED_AT_ONCE):
-                y = test.y[start : start + _EVALUATED_AT_ONCE].to(device)
-                logits = module(test.x[start : start + _EVALUATED_AT_ONCE].to(device))
+            for part in _divided(Batch(test.x, test.y).parts(_EVALUATED_AT_ONCE), split, None):
+                logits, y = module(part.x.to(device)), part.y.to(device)
                 loss += float(F.cross_entropy(logits, y, reduction="sum"))
                 right += float((logits.argmax(1) == y).sum())
         finally:
@@ -270,15 +271,15 @@ class TextTask:
         return sequence_losses(self._run, module, batch.x, batch.y).mean()
 
     @torch.no_grad()
-    def evaluate(self, module: nn.Module) -> Evaluation:
+    def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
         device = device_of(module)
         module.eval()
         try:
-            parts = [part for batch in self._held_out() for part in batch.parts(self.at_once)]
-            lost = sum(float(self.loss(module, part.to(device))) * len(part.x) for part in parts)
+            parts = _divided(self._held_out(), split, self.at_once)
+            losses = [(float(self.loss(module, part.to(device))), len(part.x)) for part in parts]
         finally:
             module.train()
-        return Evaluation(lost / sum(len(part.x) for part in parts), None)
+        return Evaluation(sum(loss * n for loss, n in losses) / sum(n for _, n in losses), None)
 
     def write(self, module: nn.Module) -> Sample | None:
         module.eval()
@@ -300,7 +301,9 @@ class TextTask:
         model = self._spec
         if not (isinstance(model, HuggingFaceSpec) and self._run.has_examples):
             return Batch(*tensors_of(tokens))
-        tokens_max = min(
-            _HIDDEN_STATES_MAX // (model.layers * model.width), 2 * _LOGITS_MAX // model.vocabulary
-        )
-        return ExampleBatch(*tensors_of(tokens), tokens_max)
+        return ExampleBatch(*tensors_of(tokens), microbatch_tokens(model, None, on_cpu=True))
+
+
+def _divided(batches: Iterator[Batch], split: Splitter | None, size: int | None) -> Iterator[Batch]:
+    for batch in batches:
+        yield from split(batch) if split else batch.parts(size)

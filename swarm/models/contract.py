@@ -18,6 +18,9 @@ class StageModule(nn.Module):
     cut. No buffer, dropout or other state may change between calls: any replica must give the same answer.
     """
 
+    activation_budget: int | None = None
+    """Set by the host. A model that can recompute activations should keep at most this many bytes."""
+
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,). The last stage only."""
         raise NotImplementedError("only the last stage has a loss")

@@ -1,0 +1,58 @@
+"""AdamW (arXiv:1711.05101) on a flat vector: what torch.optim.AdamW computes, up to rounding."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.flat import spans
+
+
+class FlatAdamW:
+    """Updates `parameters` (n,) in place. Weight decay applies to the first `decayed_elements`."""
+
+    def __init__(self, spec: AdamWSpec, parameters: Tensor, *, decayed_elements: int) -> None:
+        self._spec = spec
+        self._parameters = parameters
+        self._decayed_elements = decayed_elements
+        self.exp_avg = torch.zeros_like(parameters)
+        self.exp_avg_sq = torch.zeros_like(parameters)
+
+    def vectors(self) -> Mapping[str, Tensor]:
+        return {"exp_avg": self.exp_avg, "exp_avg_sq": self.exp_avg_sq}
+
+    def scalars(self) -> Mapping[str, Tensor]:
+        return {}
+
+    @torch.no_grad()
+    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
+        vectors = (self._parameters, gradient, self.exp_avg, self.exp_avg_sq)
+        for span in spans(len(gradient)):
+            decayed = self._decayed_elements - span.start
+            adamw_step(
+                self._spec, *(v[span] for v in vectors), decayed=decayed, rate=rate, step=step
+            )
+
+
+def adamw_step(
+    spec: AdamWSpec,
+    parameters: Tensor,
+    gradient: Tensor,
+    exp_avg: Tensor,
+    exp_avg_sq: Tensor,
+    *,
+    decayed: int,
+    rate: float,
+    step: int,
+) -> None:
+    """Update one span of the parameters and of both moments in place."""
+    exp_avg.lerp_(gradient, 1.0 - spec.beta1)
+    exp_avg_sq.mul_(spec.beta2).addcmul_(gradient, gradient, value=1.0 - spec.beta2)
+    parameters[: max(0, decayed)].mul_(1.0 - rate * spec.weight_decay)
+    root_correction = math.sqrt(1.0 - spec.beta2 ** (step + 1))
+    denominator = exp_avg_sq.sqrt().div_(root_correction).add_(spec.eps)
+    parameters.addcdiv_(exp_avg, denominator, value=-rate / (1.0 - spec.beta1 ** (step + 1)))

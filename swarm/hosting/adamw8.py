@@ -1,0 +1,84 @@
+"""AdamW with its moments stored in 8 bits, in blocks that share a scale (arXiv:2110.02861).
+
+The code of a value is a root of its ratio to the block's largest value, which keeps small values
+accurate. Only exactly rounded operations are used, so pipeline replicas remain bit-identical.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.adamw import adamw_step
+from murmura.swarm.hosting.flat import spans
+
+_BLOCK: Final = 64
+_GOLDEN: Final = 0.6180339887498949
+
+
+class FlatAdamW8:
+    """Keeps 2.1 bytes of state per parameter instead of 8."""
+
+    def __init__(self, spec: AdamWSpec, parameters: Tensor, *, decayed_elements: int) -> None:
+        self._spec = spec
+        self._parameters = parameters
+        self._decayed_elements = decayed_elements
+        self._first = _Moment(parameters, signed=True)
+        self._second = _Moment(parameters, signed=False)
+
+    def vectors(self) -> Mapping[str, Tensor]:
+        return {"exp_avg": self._first.codes, "exp_avg_sq": self._second.codes}
+
+    def scalars(self) -> Mapping[str, Tensor]:
+        return {"exp_avg": self._first.scales, "exp_avg_sq": self._second.scales}
+
+    @torch.no_grad()
+    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
+        # With rounding to nearest, a moment that decays by less than half a code never changes.
+        dither = (0.5 + step * _GOLDEN) % 1.0
+        for span in spans(len(gradient)):
+            first, second = self._first.read(span), self._second.read(span).square_()
+            adamw_step(
+                *(self._spec, self._parameters[span], gradient[span], first, second),
+                decayed=self._decayed_elements - span.start,
+                rate=rate,
+                step=step,
+            )
+            self._first.write(span, first, dither)
+            self._second.write(span, second.sqrt_(), dither)
+
+
+class _Moment:
+    """A quantized vector. Unsigned values are divisors, so they are never rounded to zero."""
+
+    def __init__(self, like: Tensor, *, signed: bool) -> None:
+        self.codes = torch.zeros_like(like, dtype=torch.int8 if signed else torch.uint8)
+        self.scales = like.new_zeros(-(-len(like) // _BLOCK))
+        self._low, self._high = (0, 127) if signed else (1, 255)
+
+    def read(self, span: slice) -> Tensor:
+        roots = _blocks(self.codes[span].to(self.scales.dtype)).div_(self._high)
+        values = roots.abs().mul_(roots).mul_(self._scales_of(span))
+        return values.view(-1)[: span.stop - span.start]
+
+    def write(self, span: slice, values: Tensor, dither: float) -> None:
+        sizes = _blocks(values).abs()
+        scales = self._scales_of(span).copy_(sizes.amax(dim=1, keepdim=True))
+        sizes.div_(scales.clamp(min=torch.finfo(sizes.dtype).tiny)).mul_(self._high**2)
+        # The dither is a share of the gap between two codes' values, so that it adds no bias.
+        gaps = sizes.sqrt().floor_().mul_(2).add_(1)
+        codes = sizes.add_(gaps.mul_(dither)).sqrt_().floor_().clamp_(self._low, self._high)
+        self.codes[span] = codes.view(-1)[: len(values)].copysign_(values)
+
+    def _scales_of(self, span: slice) -> Tensor:
+        return self.scales[span.start // _BLOCK : -(-span.stop // _BLOCK), None]
+
+
+def _blocks(values: Tensor) -> Tensor:
+    missing = -len(values) % _BLOCK
+    return (F.pad(values, (0, missing)) if missing else values).view(-1, _BLOCK)

@@ -1,0 +1,66 @@
+"""Recompute activations in the backward pass instead of keeping them (arXiv:1604.06174)."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor, nn
+from torch.utils.checkpoint import checkpoint
+
+from murmura.swarm.hosting.progress import advance, check_interrupt
+from murmura.swarm.huggingface.packing import attention
+from murmura.swarm.models.footprint import LOSS_CHUNK_LOGITS
+
+
+@contextmanager
+def recomputing(network: Any, count: int) -> Iterator[None]:
+    """In this block, the first `count` decoder layers keep only their inputs."""
+    from transformers.modeling_layers import GradientCheckpointingLayer
+
+    modules = network.modules() if count else ()
+    layers = [m for m in modules if isinstance(m, GradientCheckpointingLayer)][:count]
+    for layer in layers:
+        layer.gradient_checkpointing = True
+        layer._gradient_checkpointing_func = functools.partial(_checkpoint, network.config)
+    try:
+        yield
+    finally:
+        for layer in layers:
+            layer.gradient_checkpointing = False
+
+
+def _checkpoint(config: Any, forward: Callable[..., Any], *args: Any) -> Any:
+    # Packed attention has been switched off again by the time of the backward pass.
+    contexts = nullcontext(), attention(config, config._attn_implementation)
+    return checkpoint(forward, *args, use_reentrant=False, context_fn=lambda: contexts)
+
+
+def logits_of(network: Any, states: Tensor) -> Tensor:
+    """Apply the head, and the scaling and capping that Cohere, Granite and Gemma add to it."""
+    config = network.config
+    logits: Tensor = network.get_output_embeddings()(states)
+    if factor := getattr(config, "logit_scale", None):
+        logits = logits * factor
+    if divisor := getattr(config, "logits_scaling", None):
+        logits = logits / divisor
+    if cap := getattr(config, "final_logit_softcapping", None):
+        logits = torch.tanh(logits / cap) * cap
+    return logits
+
+
+def chunked_cross_entropy(network: Any, states: Tensor, labels: Tensor) -> Tensor:
+    """Return the loss of each token, (N,), from the head's input (N, width), without all logits at once."""
+    rows = max(1, LOSS_CHUNK_LOGITS // network.config.vocab_size)
+    chunks = zip(torch.split(states, rows), torch.split(labels, rows), strict=True)
+    return torch.cat([checkpoint(_losses, network, *c, use_reentrant=False) for c in chunks])
+
+
+def _losses(network: nn.Module, states: Tensor, labels: Tensor) -> Tensor:
+    advance()
+    check_interrupt()
+    return F.cross_entropy(logits_of(network, states).float(), labels, reduction="none")

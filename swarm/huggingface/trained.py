@@ -1,0 +1,53 @@
+"""The tensors of a trained model, assembled on demand from the base model and the run's parameters."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from torch import Tensor
+
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import Merger, adapts_ends
+from murmura.swarm.huggingface.causal_lm import PREFIX, open_weights, skeleton
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.folder import has_weights
+
+
+class TrainedModel:
+    """Adapters are merged into the original weights, even if training quantized them.
+
+    Args:
+      parameters: all that the run trains, under its names. May be lazy.
+    Raises:
+      DataError: they are not those of the whole model.
+    """
+
+    def __init__(self, model: HuggingFaceSpec, parameters: Mapping[str, Tensor]) -> None:
+        folder, self._parameters = Path(model.folder), parameters
+        self._keys = {key.removeprefix(PREFIX): key for key in parameters}
+        self.network = skeleton(open_config(folder, tied=model.tied))
+        if model.lora is not None and adapts_ends(self.network, self._keys):
+            self.network = skeleton(open_config(folder, tied=False))
+        state, own = self.network.state_dict(), dict(self.network.named_parameters())
+        buffers = dict(self.network.named_buffers())
+        self.forms: dict[str, Tensor] = {n: t for n, t in state.items() if n in own or n in buffers}
+        """What a file contains, with the parameters on the meta device. Tied ones appear once."""
+        self._merger = None
+        if model.lora is not None:
+            adapters = {name: parameters[key] for name, key in self._keys.items()}
+            self._merger = Merger(skeleton(self.network.config), model.lora, adapters)
+        elif odd := (self._keys.keys() - state.keys()) | (own.keys() - self._keys.keys()):
+            raise DataError(f"these are not the parameters of the whole model: {min(odd)}")
+        needs_base = self.forms.keys() - self._keys.keys() and has_weights(folder, model.files)
+        self._base = open_weights(folder, model.files, self.network) if needs_base else buffers
+
+    def __getitem__(self, name: str) -> Tensor:
+        """Raises DataError."""
+        if self._merger is not None:
+            return self._merger.merged(name, self._base[name])
+        tensor = self._parameters[self._keys[name]] if name in self._keys else self._base[name]
+        if tensor.shape != self.forms[name].shape:
+            raise DataError(f"the parameter {name} does not have the model's shape")
+        return tensor

@@ -1,0 +1,131 @@
+"""Read a model's weights one tensor at a time, under the names that its network uses.
+
+Files are read instead of mapped, because mapped pages would count as the process's memory.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import torch
+from safetensors import SafetensorError, safe_open
+from torch import Tensor, nn
+
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.progress import advance, check_interrupt
+from murmura.swarm.huggingface.frozen import freeze
+
+
+class Weights:
+    """An index of safetensors files. All methods raise DataError.
+
+    Args:
+      network: the whole model, whose parameters may be on the meta device. `transformers` knows
+        from it which tensors to rename, and which to combine, such as those of experts.
+      tied: the files need only one matrix for the embedding and the head.
+    """
+
+    def __init__(self, files: Sequence[Path], network: Any, *, tied: bool) -> None:
+        from transformers import core_model_loading as loading
+        from transformers.conversion_mapping import get_model_conversion_mapping
+
+        self._network = network
+        self._folder = files[0].parent
+        self._files: dict[str, Path] = {}
+        for path in files:
+            with _opened(path) as file:
+                self._files |= dict.fromkeys(file.keys(), path)
+        rules = get_model_conversion_mapping(network)
+        renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
+        converters = [rule for rule in rules if isinstance(rule, loading.WeightConverter)]
+        self._converters = {p: rule for rule in converters for p in rule.source_patterns}
+        self._sources: dict[str, list[tuple[str, str | None]]] = {}
+        """By name in the network: the keys in the files, each with the pattern of its converter."""
+        state, prefix = network.state_dict(keep_vars=True), network.base_model_prefix
+        self._shapes = {name: tensor.shape for name, tensor in state.items()}
+        for key in sorted(self._files, key=loading.dot_natural_key):
+            name, pattern = loading.rename_source_key(key, renamings, converters, prefix, state)
+            if name not in state:
+                name, pattern = key, None
+            self._sources.setdefault(name, []).append((key, pattern))
+        if tied:
+            ends = [f"{name}.weight" for name, m in network.named_modules() if m in _ends(network)]
+            for found in self._sources.keys() & ends:
+                self._sources = dict.fromkeys(ends, self._sources[found]) | self._sources
+
+    def covers(self, network: nn.Module) -> bool:
+        """Tell whether each tensor of the network, or of a stage of it, can be read by itself."""
+        return network.state_dict().keys() <= self._sources.keys()
+
+    def __getitem__(self, name: str) -> Tensor:
+        """Read one tensor in its stored type."""
+        key, pattern = self._sources[name][0]
+        tensor = self._read(key) if pattern is None else self._convert(name, pattern)
+        if tensor.shape != self._shapes[name]:
+            raise self._misfit(f"{name} is {list(tensor.shape)}, not {list(self._shapes[name])}")
+        return tensor
+
+    def _convert(self, name: str, first_pattern: str) -> Tensor:
+        converter = copy.deepcopy(self._converters[first_pattern])
+        for key, pattern in self._sources[name]:
+            converter.add_tensor(name, key, pattern, functools.partial(self._read, key))
+        try:
+            found = converter.convert(name, model=self._network, config=self._network.config)[name]
+        except (KeyError, RuntimeError, ValueError) as error:
+            raise self._misfit(f"{name}: {error}") from error
+        tensor: Tensor = found[0] if isinstance(found, list) else found
+        return tensor.contiguous()
+
+    def _read(self, key: str) -> Tensor:
+        advance()
+        check_interrupt()
+        with _opened(self._files[key]) as file:
+            tensor: Tensor = file.get_tensor(key)
+        return tensor
+
+    def _misfit(self, reason: str) -> DataError:
+        return DataError(f"the weights in {self._folder} do not fit their config: {reason[:200]}")
+
+
+@torch.no_grad()
+def fill(network: Any, weights: Weights | dict[str, Tensor], frozen_bits: int | None) -> None:
+    """Replace a network's parameters and buffers. Tied parameters stay tied. Raises DataError.
+
+    Args:
+      frozen_bits: the most bits that a weight keeps; with None, all are trainable float32.
+    """
+    loaded: dict[int, nn.Parameter] = {}
+    for name, old in network.state_dict(keep_vars=True).items():
+        if not isinstance(old, nn.Parameter):
+            old.copy_(weights[name])
+            continue
+        path, _, attribute = name.rpartition(".")
+        owner = network.get_submodule(path)
+        if id(old) in loaded:
+            pass
+        elif frozen_bits is None:
+            loaded[id(old)] = nn.Parameter(weights[name].float())
+        else:
+            is_end = isinstance(owner, nn.Embedding) or owner is network.get_output_embeddings()
+            is_router = path.endswith((".gate", ".router"))
+            bits = max(16, frozen_bits) if is_end or is_router else frozen_bits
+            loaded[id(old)] = nn.Parameter(freeze(weights[name], bits), requires_grad=False)
+        setattr(owner, attribute, loaded[id(old)])
+
+
+def _ends(network: Any) -> tuple[nn.Module, nn.Module]:
+    return network.get_input_embeddings(), network.get_output_embeddings()
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[Any]:
+    try:
+        with safe_open(path, framework="pt", backend="pread") as file:
+            yield file
+    except (SafetensorError, OSError) as error:
+        raise DataError(f"the weights in {path.parent} cannot be read: {error}") from error

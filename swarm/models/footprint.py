@@ -1,0 +1,165 @@
+"""Estimates of a transformer's memory, and how to fit its activations in a budget. No torch here.
+
+Forecasts and training use the same functions, so a forecast describes what a node will do.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.run import (
+    AdamWSpec,
+    ByteTransformerSpec,
+    HuggingFaceSpec,
+    OptimizerSpec,
+    SgdSpec,
+)
+from murmura.swarm.models.cut import Cut
+
+Transformer: TypeAlias = ByteTransformerSpec | HuggingFaceSpec
+
+LOSS_CHUNK_LOGITS: Final = 1 << 22
+_LOGIT_COPIES: Final = 3
+"""Log probabilities, their gradient and that of the logits exist at the same time."""
+_COPIED_BYTES_MAX: Final = 256 << 20
+_BYTE_VOCABULARY: Final = 256
+_FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
+"""Including the scales of quantized blocks."""
+
+
+def whole(model: Transformer) -> Cut:
+    return Cut(range(model.layers), is_first=True, is_last=True)
+
+
+def parameters_of(model: Transformer, cut: Cut) -> int:
+    """Count the parameters of a stage, without adapters."""
+    if isinstance(model, HuggingFaceSpec) and cut.is_first and cut.is_last:
+        return model.parameters
+    return _layer_parameters(model) * len(cut.layers) + _end_parameters(model, cut)
+
+
+def trained_parameters(model: Transformer, cut: Cut) -> int:
+    """Count those that are trained. For adapters, this assumes layers like Llama's."""
+    if not isinstance(model, HuggingFaceSpec) or model.lora is None:
+        return parameters_of(model, cut)
+    all_linear = 7 * model.width + model.layer_parameters // model.width
+    per_rank = min(all_linear, 4 * model.width * len(model.lora.targets))
+    return model.lora.rank * per_rank * len(cut.layers)
+
+
+def frozen_bytes(model: Transformer, cut: Cut) -> int:
+    """Return the size of the base model under adapters. Embedding and head are not quantized."""
+    if not isinstance(model, HuggingFaceSpec) or model.lora is None:
+        return 0
+    layers = model.layer_parameters * len(cut.layers) * _FROZEN_BITS[model.base_bits]
+    return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
+
+
+def optimizer_vectors(optimizer: OptimizerSpec) -> float:
+    """Return the size of the optimizer state as a multiple of the parameters'."""
+    match optimizer:
+        case AdamWSpec(state_bits=8):
+            return 0.53
+        case SgdSpec():
+            return 1.0
+        case _:
+            return 2.0
+
+
+def temporary_bytes(model: Transformer, cut: Cut) -> int:
+    """Return what autograd holds while it adds up the gradient of an embedding or a head."""
+    if frozen_bytes(model, cut) or not (cut.is_first or cut.is_last):
+        return 0
+    return 3 * _vocabulary(model) * model.width * DTYPE_BYTES[model.dtype]
+
+
+def copied_bytes(vector_bytes: int) -> int:
+    """Return the size of copies for rounds, peers and checkpoints. Large ones are files instead."""
+    return min(5 * vector_bytes, _COPIED_BYTES_MAX)
+
+
+@dataclass(frozen=True, slots=True)
+class Savings:
+    """Ways to trade time for memory. They change the result by rounding at most."""
+
+    chunked_loss: bool = False
+    recomputed_layers: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Activations:
+    """What the backward pass of a stage needs. Sizes are bytes per token."""
+
+    layers: int
+    layer_bytes: int
+    input_bytes: int
+    """What remains of a layer that is recomputed."""
+    logit_bytes: int
+    can_save: bool
+
+    @classmethod
+    def of(cls, model: Transformer, cut: Cut) -> Activations:
+        size = DTYPE_BYTES[model.dtype]
+        # Of a mixture of experts, a token passes through a few experts only.
+        features = min(_layer_parameters(model) // model.width, 32 * model.width)
+        return cls(
+            layers=len(cut.layers),
+            layer_bytes=size * (10 * model.width + 2 * features),
+            input_bytes=size * model.width,
+            logit_bytes=size * _LOGIT_COPIES * _vocabulary(model) * cut.is_last,
+            can_save=isinstance(model, HuggingFaceSpec),
+        )
+
+    def size(self, tokens: int, savings: Savings) -> int:
+        """Return the peak size for a microbatch."""
+        recomputed = savings.recomputed_layers
+        # One more layer's worth holds temporaries, or the layer that is being recomputed.
+        layers = (self.layers - recomputed + 1) * self.layer_bytes + recomputed * self.input_bytes
+        logits = tokens * self.logit_bytes
+        if savings.chunked_loss:
+            logits = min(logits, 4 * _LOGIT_COPIES * LOSS_CHUNK_LOGITS)
+        return tokens * layers + logits
+
+    def tokens_within(self, budget: int) -> int:
+        """Return how many tokens fit without savings."""
+        return budget // self.size(1, Savings())
+
+    def savings(self, tokens: int, budget: int) -> Savings:
+        """Return the fewest savings with which a microbatch fits, or all of them."""
+        if not self.can_save or tokens <= self.tokens_within(budget):
+            return Savings()
+        excess = self.size(tokens, Savings(chunked_loss=True)) - budget
+        layers = math.ceil(excess / (tokens * (self.layer_bytes - self.input_bytes)))
+        return Savings(chunked_loss=True, recomputed_layers=max(0, min(self.layers, layers)))
+
+    def size_within(self, tokens: int, budget: int) -> int:
+        return self.size(tokens, self.savings(tokens, budget))
+
+
+def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -> int:
+    """Return the token limit of a whole model's microbatch, which always has at least one sequence."""
+    activations = Activations.of(model, whole(model))
+    # Larger microbatches are no faster on a CPU.
+    enough = min((1 << 24) // (model.layers * model.width), (1 << 26) // _vocabulary(model))
+    if budget is None:
+        return enough
+    fitting = activations.tokens_within(budget)
+    return min(fitting, enough) if on_cpu else fitting
+
+
+def _vocabulary(model: Transformer) -> int:
+    return model.vocabulary if isinstance(model, HuggingFaceSpec) else _BYTE_VOCABULARY
+
+
+def _layer_parameters(model: Transformer) -> int:
+    return model.layer_parameters if isinstance(model, HuggingFaceSpec) else 12 * model.width**2
+
+
+def _end_parameters(model: Transformer, cut: Cut) -> int:
+    ends = cut.is_first + cut.is_last
+    if isinstance(model, HuggingFaceSpec) and model.tied:
+        ends = min(ends, 1)
+    return ends * _vocabulary(model) * model.width

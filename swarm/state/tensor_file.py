@@ -1,0 +1,53 @@
+"""Write safetensors files as a stream. The library's writer needs all tensors in memory at once."""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Iterator, Mapping
+from typing import Any, BinaryIO, Final
+
+from torch import Tensor
+
+from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.swarm.hosting import spool
+from murmura.swarm.state.files import write_all
+from murmura.swarm.tensors.wire import bytes_of, spec_of
+
+_DTYPES: Final = {
+    "float32": "F32", "float16": "F16", "bfloat16": "BF16", "float64": "F64",
+    "int8": "I8", "int16": "I16", "int32": "I32", "int64": "I64", "uint8": "U8", "bool": "BOOL",
+}  # fmt: skip
+
+
+def header_of(specs: Mapping[str, TensorSpec], metadata: Mapping[str, str]) -> bytes:
+    """Return the start of a file whose tensors follow in the order of `specs`."""
+    header: dict[str, Any] = {"__metadata__": dict(metadata)}
+    offset = 0
+    for name, spec in specs.items():
+        header[name] = {
+            "dtype": _DTYPES[spec.dtype],
+            "shape": list(spec.shape),
+            "data_offsets": [offset, offset + spec.byte_count],
+        }
+        offset += spec.byte_count
+    raw = json.dumps(header, separators=(",", ":")).encode()
+    raw += b" " * (-len(raw) % 8)  # the data begins at a multiple of 8
+    return struct.pack("<Q", len(raw)) + raw
+
+
+def write_safetensors(
+    file: BinaryIO,
+    specs: Mapping[str, TensorSpec],
+    tensors: Iterator[Tensor],
+    metadata: Mapping[str, str],
+) -> None:
+    """Write a file, taking one tensor from the iterator for each spec. Raises OSError."""
+    write_all(file, header_of(specs, metadata))
+    for name, spec in specs.items():
+        tensor = next(tensors)
+        if spec_of(tensor) != spec:
+            raise LocalProtocolError(f"{name} is {spec_of(tensor)}, but the header says {spec}")
+        for block in spool.blocks(tensor.contiguous()):
+            write_all(file, bytes_of(block))
