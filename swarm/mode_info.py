@@ -49,6 +49,12 @@ class Forecast:
     memory_bytes: int
     """With optimizer and gradient; activations and the program itself come on top."""
     stage: int | None = None
+    device_bytes: int = 0
+    host_bytes: int = 0
+    """With a GPU, these two replace `memory_bytes`. Both are 0 for a part that stays on the host."""
+    activation_bytes_min: int = 0
+    activation_bytes_max: int = 0
+    """A node uses more than the minimum only if it has the memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import math
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
@@ -105,3 +106,20 @@ def paths_of(state_dir: str | None, runtime_dir: str | None, config_file: str | 
 def print_json(data: Any) -> None:
     """Print one JSON object, indented for people, with keys in their own order."""
     click.echo(json.dumps(data, indent=2))
+
+
+class MemorySizes(click.ParamType[tuple[int, ...]]):
+    """Sizes such as `8GB, 1.5 GiB, 900M`. As elsewhere for memory, a GB is 1024 MB."""
+
+    name = "sizes"
+    _SIZE = re.compile(r"(\d{1,9}(?:\.\d{1,9})?)\s*([MGT])(?:i?B)?", re.IGNORECASE)
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> tuple[int, ...]:
+        sizes = []
+        for text in str(value).split(","):
+            if not (found := self._SIZE.fullmatch(text.strip())) or not float(found[1]):
+                self.fail(f"{text.strip()[:40]!a} is not a size such as 8GB or 1.5GB", param, ctx)
+            sizes.append(int(float(found[1]) * 1024 ** (2 + "MGT".index(found[2].upper()))))
+        return tuple(sizes)

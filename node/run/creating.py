@@ -3,26 +3,31 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from murmura.node.errors import ConfigError
+from murmura.node.host.config import load
 from murmura.node.host.container import cores_available
 from murmura.node.run.data_summary import summary_of
 from murmura.node.run.file import run_from_plain
+from murmura.node.run.fitting import Fitter, Setup
+from murmura.node.run.forecast import Machine, usable_machine
 from murmura.node.run.length import Length
 from murmura.node.run.new import CONTEXT, new_run
 from murmura.node.run.new_tuned import new_tuned_run
-from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.schema import SchemaError, decode, default_of, encode
 from murmura.swarm.corpus.survey import Limits, Survey, survey
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.datasets.report import Report
-from murmura.swarm.huggingface.folder import GGUF_SUFFIX, end_tokens
+from murmura.swarm.files.weights import weights_digest
+from murmura.swarm.huggingface.folder import GGUF_SUFFIX, end_tokens, weight_files
 from murmura.swarm.huggingface.stopping import answer_ends
 
 _CONVERSATION_TOKENS: Final = 4096
@@ -39,6 +44,10 @@ class Choices:
     """A local directory or GGUF file."""
     stages: int = 0
     rank: int = 0
+    base_bits: Literal[4, 8, 16, 32] | None = None
+    optimizer_bits: Literal[8, 32] | None = None
+    memory: tuple[int, ...] = ()
+    """Bytes of the machines to plan for: one per stage, or one for all."""
     context: int = 0
     tokens: int = 0
     passes: float = 0.0
@@ -52,6 +61,10 @@ class Choices:
     answer_column: str = ""
     system_column: str = ""
     messages_column: str = ""
+
+    @property
+    def length(self) -> Length:
+        return Length(tokens=self.tokens, passes=self.passes, hours=self.hours)
 
 
 def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
@@ -73,13 +86,18 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
-    text = _write(found, model, has_weights, choices)
+    if model is None:
+        text = _write(found, choices)
+    else:
+        text = _write_tuned(found, model, has_weights, choices, say)
     run = run_from_plain(tomllib.loads(text), source="the new run")
     if len(run.canonical_bytes()) > RUN_BYTES_MAX:
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
     passes = run.training.steps * run.training.batch / found.data.training_sequences
     say(f"Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
-    if model is not None and (warning := _warning(found, model, has_weights)):
+    if isinstance(run.model, HuggingFaceSpec) and (
+        warning := _warning(found, run.model, has_weights)
+    ):
         say(f"Warning: {warning}")
     return text
 
@@ -148,23 +166,66 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
     return model, has_weights, limits
 
 
-def _write(
-    found: Survey, model: HuggingFaceSpec | None, has_weights: bool, choices: Choices
+def _write_tuned(
+    found: Survey,
+    model: HuggingFaceSpec,
+    has_weights: bool,
+    choices: Choices,
+    say: Callable[[str], None],
 ) -> str:
-    corpus, data = found.corpus, found.data
-    table, tokens = _without_defaults(data), data.training_tokens
-    length = Length(tokens=choices.tokens, passes=choices.passes, hours=choices.hours)
-    if model is not None:
+    """Return the run file with the best setup that fits in memory. Raises ConfigError."""
+    from murmura.swarm.huggingface.opening import describe
+    from murmura.swarm.huggingface.precision import stored_dtype
+    from murmura.swarm.huggingface.quantization import bitsandbytes
+
+    folder = Path(model.folder)
+
+    @functools.cache
+    def described(rank: int, in_stages: bool) -> HuggingFaceSpec:
+        spec, _ = describe(folder, tied=False if in_stages else None, rank=rank, files=2)
+        is_narrow = rank and stored_dtype(weight_files(folder)) != "float32"
+        return dataclasses.replace(spec, context=found.context, base_bits=16 if is_narrow else 32)
+
+    def write(setup: Setup, weights_sha256: str = "") -> str:
+        spec = described(setup.rank, setup.stages > 0)
         return new_tuned_run(
-            *(choices.name, table, (), dataclasses.replace(model, context=found.context)),
+            *(choices.name, _without_defaults(found.data), ()),
+            dataclasses.replace(spec, base_bits=setup.base_bits or spec.base_bits),
             has_weights=has_weights,
             cores=cores_available(),
-            stages=choices.stages,
-            sequences=len(corpus.training),
-            tokens=tokens,
-            validation_sequences=len(corpus.validation),
-            length=length,
+            stages=setup.stages,
+            sequences=len(found.corpus.training),
+            tokens=found.data.training_tokens,
+            validation_sequences=len(found.corpus.validation),
+            length=choices.length,
+            optimizer_bits=setup.optimizer_bits or 32,
+            layers=setup.layers,
+            weights_sha256=weights_sha256,
         )
+
+    def run_of(setup: Setup) -> RunSpec:
+        return run_from_plain(tomllib.loads(write(setup)), source="the new run")
+
+    machines = list(map(Machine, choices.memory)) or [usable_machine(load({}).config)]
+    wanted = Setup(
+        rank=choices.rank,
+        base_bits=choices.base_bits,
+        optimizer_bits=choices.optimizer_bits,
+        stages=choices.stages,
+    )
+    try:
+        setup = Fitter(run_of, machines, has_weights).choose(wanted, say)
+        if setup.base_bits == 4:
+            bitsandbytes()
+        is_split = setup.stages and has_weights
+        return write(setup, weights_digest(folder, model.files) if is_split else "")
+    except DataError as error:
+        raise ConfigError(str(error)) from error
+
+
+def _write(found: Survey, choices: Choices) -> str:
+    corpus, data = found.corpus, found.data
+    table, tokens = _without_defaults(data), data.training_tokens
     if tokens <= found.context:
         raise ConfigError(
             f"{tokens} bytes of text are too few: a model needs more than {found.context}"
@@ -175,7 +236,7 @@ def _write(
         cores=cores_available(),
         context=found.context,
         validation_sequences=-(-int(corpus.validation["length"].sum()) // found.context),
-        length=length,
+        length=choices.length,
     )
 
 

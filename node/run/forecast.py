@@ -1,60 +1,179 @@
-"""What a run will take of this machine's memory, in the run's words, before torch fails in its own."""
+"""The memory that a run will take on this machine, known before anything is downloaded or loaded."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.container import memory_limit_bytes
+from murmura.node.host.gpu_memory import gpu_memory_bytes
 from murmura.node.modes import info_of
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.mode_info import Forecast
 
-PROGRAM_BYTES: Final = 700 << 20
-"""Of a node that trains, with torch and p2pd, before it has a model."""
+PROGRAM_BYTES: Final = 500 << 20
+"""Of a node with torch, p2pd and the DHT, before it has a model."""
+_TRANSFORMERS_BYTES: Final = 300 << 20
+_SMALL_BYTES: Final = 128 << 20
+"""A smaller part is never the reason that a node does not fit."""
+_USABLE_SHARE: Final = 0.85
+"""Of a machine's memory, for a new run. The rest is for the system and other programs."""
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """Amounts of memory, available or needed. Without a GPU, `gpu_bytes` is 0."""
+
+    host_bytes: int
+    gpu_bytes: int = 0
+
+    def holds(self, need: Machine) -> bool:
+        return need.host_bytes <= self.host_bytes and need.gpu_bytes <= self.gpu_bytes
+
+    def __str__(self) -> str:
+        host = _text_of(self.host_bytes)
+        return (
+            f"{_text_of(self.gpu_bytes)} on the GPU and {host} on the host"
+            if self.gpu_bytes
+            else host
+        )
+
+
+def usable_machine(config: NodeConfig) -> Machine:
+    """Return the memory that a new run may plan to use here."""
+    host_bytes = _smallest(int(_USABLE_SHARE * _meminfo("MemTotal:")), config)
+    return Machine(host_bytes, gpu_memory_bytes(config.device))
 
 
 def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
     """Return what each part of the model takes; () when nobody can tell without building it."""
-    return info_of(spec.mode).forecast(spec)
+    return info_of(spec.mode).forecast(_as_stored(spec))
+
+
+def _as_stored(spec: RunSpec) -> RunSpec:
+    """Runs without `base_bits` also keep a 16-bit base in 16 bits. The size of its files shows it."""
+    model = spec.model
+    if isinstance(model, HuggingFaceSpec) and model.lora and model.base_bits == 32 and model.folder:
+        with suppress(OSError, DataError):
+            files = weight_files(Path(model.folder).expanduser(), model.files, partial=True)
+            if 0 < sum(file.stat().st_size for file in files) < 2.1 * model.parameters:
+                return replace(spec, model=replace(model, base_bits=16))
+    return spec
+
+
+def program_bytes(spec: RunSpec) -> int:
+    return PROGRAM_BYTES + _TRANSFORMERS_BYTES * isinstance(spec.model, HuggingFaceSpec)
+
+
+def least_need(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
+    """Return the least memory in which a node can train this part."""
+    return _need(spec, part, machine, part.activation_bytes_min)
+
+
+def peak(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
+    """Return what a node will take. Activations use up to half of the memory that is left."""
+    state = _need(spec, part, machine, 0)
+    left = (
+        machine.gpu_bytes - state.gpu_bytes
+        if state.gpu_bytes
+        else machine.host_bytes - state.host_bytes
+    )
+    activations = max(part.activation_bytes_min, min(part.activation_bytes_max, left // 2))
+    return _need(spec, part, machine, activations)
+
+
+def _need(spec: RunSpec, part: Forecast, machine: Machine, activations: int) -> Machine:
+    if machine.gpu_bytes and part.device_bytes and not spec.security.verify:
+        return Machine(program_bytes(spec) + part.host_bytes, part.device_bytes + activations)
+    return Machine(program_bytes(spec) + part.memory_bytes + activations)
+
+
+def describe_need(spec: RunSpec, part: Forecast, machine: Machine) -> str:
+    return f"needs at least {least_need(spec, part, machine)} (available: {machine})"
+
+
+def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:
+    """Return each part's forecast with its peak on this machine, as JSON data."""
+    machine = _machine(config, memory_free_bytes(config))
+    return [asdict(part) | {"peak": asdict(peak(spec, part, machine))} for part in forecasts(spec)]
 
 
 def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
     """Say what each part takes, and what is free here."""
-    free = _text_of(memory_free_bytes(config))
+    machine = _machine(config, memory_free_bytes(config))
     return [
         f"{part.name}: {part.parameters:,} parameters, {_text_of(part.memory_bytes)} with optimizer and gradient;"
-        f" {free} is free here"
+        f" a node will take about {peak(spec, part, machine)} and {describe_need(spec, part, machine)}"
         for part in forecasts(spec)
     ]
 
 
 def check_fits(spec: RunSpec, config: NodeConfig, *, room_bytes: int | None = None) -> str:
-    """Say what the run takes here. Raises ConfigError when this machine cannot hold what it would have to.
+    """Say what the run takes here. Raises ConfigError if this machine can hold no part of it.
 
     Args:
-      room_bytes: what there is; None takes all memory that this node may ever have.
+      room_bytes: of the host; None takes all memory that this node may ever have.
     """
-    parts = [part for part in forecasts(spec) if config.stage in (None, part.stage) and config.host]
+    parts = _candidates(spec, config)
     if not parts:
         return "nothing to forecast"
-    least = min(parts, key=lambda part: part.memory_bytes)
-    room = memory_total_bytes(config) if room_bytes is None else room_bytes
-    if least.memory_bytes > room:
+    machine = _machine(config, room_bytes)
+    part = min(parts, key=lambda part: (not _fits(spec, part, machine), _least_bytes(part)))
+    if not _fits(spec, part, machine):
         raise ConfigError(
-            f"{least.name} of run {spec.name} has {least.parameters:,} parameters and takes"
-            f" {_text_of(least.memory_bytes)} with optimizer and gradient; there are {_text_of(room)} for it here",
-            "take a smaller model or more stages, or use `murmura run --no-host` to train only",
+            f"{part.name} of run {spec.name} has {part.parameters:,} parameters and takes"
+            f" {_text_of(part.memory_bytes)} with optimizer and gradient; with activations and the"
+            f" program, a node {describe_need(spec, part, machine)}",
+            _advice(spec, part, machine),
         )
-    return f"{least.name} takes {_text_of(least.memory_bytes)}, {_text_of(room)} are there"
+    return f"{part.name} {describe_need(spec, part, machine)}"
+
+
+def _advice(spec: RunSpec, part: Forecast, machine: Machine) -> str:
+    if _fits(spec, part, Machine(machine.host_bytes)):
+        return "it fits without the GPU: `murmura run --device cpu`"
+    advice = "allow more memory (`murmura run --memory-max-mb N`), or create a run that fits with `murmura new`"
+    if part.stage is not None:
+        advice += "; `murmura run --no-host` joins without holding a stage"
+    return advice
+
+
+def fitting_stages(spec: RunSpec, config: NodeConfig) -> tuple[int, ...]:
+    """Return the pipeline stages that fit this node, largest first; () if that is unknown."""
+    parts, machine = sorted(forecasts(spec), key=_least_bytes, reverse=True), _machine(config)
+    return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, machine))
 
 
 def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
-    """Return what may be kept in memory to save work: half of what the program and the largest part leave free."""
-    largest = max((part.memory_bytes for part in forecasts(spec)), default=0)
-    return max(0, memory_free_bytes(config) - largest - PROGRAM_BYTES) // 2
+    """Return half of the host memory that the program and the largest possible part leave free."""
+    machine = _machine(config)
+    parts = [part for part in _candidates(spec, config) if _fits(spec, part, machine)]
+    taken = max((_need(spec, p, machine, 0).host_bytes for p in parts), default=program_bytes(spec))
+    return max(0, memory_free_bytes(config) - taken) // 2
+
+
+def _candidates(spec: RunSpec, config: NodeConfig) -> list[Forecast]:
+    return [part for part in forecasts(spec) if config.stage in (None, part.stage) and config.host]
+
+
+def _least_bytes(part: Forecast) -> int:
+    return part.memory_bytes + part.activation_bytes_min
+
+
+def _fits(spec: RunSpec, part: Forecast, machine: Machine) -> bool:
+    is_small = _least_bytes(part) < min(_SMALL_BYTES, machine.host_bytes)
+    return is_small or machine.holds(least_need(spec, part, machine))
+
+
+def _machine(config: NodeConfig, host_bytes: int | None = None) -> Machine:
+    host_bytes = memory_total_bytes(config) if host_bytes is None else host_bytes
+    return Machine(host_bytes, gpu_memory_bytes(config.device))
 
 
 def memory_total_bytes(config: NodeConfig) -> int:

@@ -18,6 +18,7 @@ from murmura.node.run.new import (
     work_keys,
 )
 from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.models.footprint import trained_parameters, whole
 
 TUNING_PASSES: Final = 3
 """Over the text, for a model that can write already: after that it learns the text by heart."""
@@ -29,6 +30,7 @@ _LORA_RATE: Final = 2e-3
 _FULL_RATE: Final = 1e-4
 """For 100 steps with 6 layers of width 768; docs/scaling.md has the sweeps."""
 _BYTES_PER_TOKEN: Final = 4
+_EIGHT_BITS: Final = "state_bits = 8        # saves 6 bytes of memory per parameter\n"
 
 
 def new_tuned_run(
@@ -45,6 +47,9 @@ def new_tuned_run(
     tokens: int = 0,
     validation_sequences: int = 2 * BATCH,
     length: Length = AUTOMATIC,
+    optimizer_bits: int = 32,
+    layers: Sequence[int] = (),
+    weights_sha256: str = "",
 ) -> str:
     """Return the text of a run file.
 
@@ -53,6 +58,7 @@ def new_tuned_run(
       has_weights: the model goes on learning; else it begins anew.
       stages: of a pipeline; 0: each machine has the whole model.
       sequences, tokens: of the training data; 0 estimates them from `text_bytes`.
+      layers, weights_sha256: the keys of `[pipeline]`, if known.
     """
     tokens = tokens or max(1, text_bytes // _BYTES_PER_TOKEN)
     sequences = sequences or max(BATCH, tokens // model.context)
@@ -94,8 +100,8 @@ context = {model.context}         # longest sequence in tokens
 lr = {_rate(model, steps) if has_weights else 1e-3:.2g}
 weight_decay = {0.01 if has_weights else 0.1}
 {schedule_keys(min(100, steps // 10))}
-
-{_pipeline(stages, batch) if stages else _collective(model, recipe)}"""
+{_EIGHT_BITS if optimizer_bits == 8 else ""}
+{_pipeline(stages, batch, layers, weights_sha256) if stages else _collective(model, recipe)}"""
 
 
 def _rate(model: HuggingFaceSpec, steps: int) -> float:
@@ -112,7 +118,9 @@ def _rate(model: HuggingFaceSpec, steps: int) -> float:
 def _adapters(model: HuggingFaceSpec) -> str:
     if model.lora is None:
         return ""
-    return f"""
+    return f"""\
+base_bits = {model.base_bits}        # bits per frozen weight; 8 and 4 save memory and lose some accuracy
+
 [model.lora]          # the base model is frozen; only low-rank adapters are trained
 rank = {model.lora.rank}
 alpha = {model.lora.alpha}
@@ -124,15 +132,18 @@ def _collective(model: HuggingFaceSpec, recipe: str) -> str:
     return f"""\
 [collective]
 {recipe}
-{codec_key(model.parameters * model.trained_share)}
+{codec_key(trained_parameters(model, whole(model)))}
 """
 
 
-def _pipeline(stages: int, batch: int) -> str:
+def _pipeline(stages: int, batch: int, layers: Sequence[int], weights_sha256: str) -> str:
+    keys = f"layers = {list(layers)}   # in each stage\n" if layers else ""
+    if weights_sha256:
+        keys += f'weights_sha256 = "{weights_sha256}"   # lets a node download only its stage\n'
     return f"""\
 [pipeline]
 stages = {stages}            # minimum number of nodes; more nodes increase throughput
-microbatches = {batch}      # microbatches per step
+{keys}microbatches = {batch}      # microbatches per step
 direct = true         # stages exchange activations directly instead of through one node
 rebalance_s = 300     # how often nodes may move to the slowest stage, in seconds
 # activations = "int8"  # reduces activation traffic to a quarter; "bfloat16" halves it

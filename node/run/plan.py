@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.node.modes import MODES, info_of
-from murmura.node.run.forecast import PROGRAM_BYTES
+from murmura.node.run.forecast import forecasts, program_bytes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
 from murmura.swarm.mode_info import Machine, Scaling, StepLoad
@@ -69,7 +69,7 @@ def plan(
     load = info.load(run, nodes)
     computes_s = load.samples / _shared_out(rates, nodes)
     step_s = _step_s(load, computes_s, upload_bytes_s)
-    largest = max((part.memory_bytes for part in info.forecast(run)), default=0)
+    largest = max((p.memory_bytes + p.activation_bytes_max for p in forecasts(run)), default=0)
     sent = min(load.sent_bytes + load.waited_bytes, step_s * upload_bytes_s)
     return Plan(
         mode=run.mode,
@@ -77,7 +77,7 @@ def plan(
         samples_per_second=load.samples / step_s,
         times_one_machine=load.samples / step_s / alone,
         seconds=(run.training.steps - run.first_step) * step_s,
-        memory_bytes=PROGRAM_BYTES + largest if largest else 0,
+        memory_bytes=program_bytes(run) + largest if largest else 0,
         sent_bytes_per_day=sent / step_s * _DAY_S,
     )
 

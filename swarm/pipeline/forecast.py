@@ -1,43 +1,48 @@
-"""What a stage will take, without torch: its parameters, and the memory of all that is as large as they are."""
+"""The memory that each stage of a pipeline takes. No torch here."""
 
 from __future__ import annotations
 
-from typing import Final
+from dataclasses import replace
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models.cut import Cut, cut_for
-
-_VOCABULARY: Final = 256
-_VECTORS: Final = 3
-"""The sum of gradients, the gradient in progress, and the reduced one. Parameters and what the optimizer keeps of each are there
-twice: others fetch a copy, and checkpoints are written from it."""
+from murmura.swarm.models import footprint
+from murmura.swarm.models.cut import Cut
+from murmura.swarm.models.footprint import parameters_of as parameters_of
+from murmura.swarm.pipeline.shapes import stage_cut
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Return what each stage takes; () for a model that only its own code can count."""
-    pipeline = pipeline_of(run)
-    model = pipeline.model
-    if not isinstance(model, ByteTransformerSpec | HuggingFaceSpec):
+    if not isinstance(run.model, footprint.Transformer):
         return ()
-    vectors = _VECTORS + 2 * (3 if isinstance(pipeline.optimizer, AdamWSpec) else 2)
-    found = []
-    for stage in range(pipeline.stages):
-        cut = cut_for(model, stages=pipeline.stages, stage=stage)
-        count = parameters_of(model, cut)
-        share = model.trained_share if isinstance(model, HuggingFaceSpec) else 1.0
-        frozen = count if share < 1.0 else 0
-        memory = int(vectors * share * count + frozen) * DTYPE_BYTES[model.dtype]
-        found.append(Forecast(f"stage {stage}", count, memory, stage))
-    return tuple(found)
+    return tuple(
+        replace(forecast_of(run, stage_cut(run, stage)), name=f"stage {stage}", stage=stage)
+        for stage in range(pipeline_of(run).stages)
+    )
 
 
-def parameters_of(model: ByteTransformerSpec | HuggingFaceSpec, cut: Cut) -> int:
-    """Count one stage's: 12 matrices of width x width per layer of our own kind, and the two ends."""
-    if isinstance(model, HuggingFaceSpec):
-        ends = (cut.is_first + cut.is_last) * model.end_parameters
-        return model.layer_parameters * len(cut.layers) + ends
-    ends = (cut.is_first + cut.is_last) * _VOCABULARY * model.width
-    return 12 * model.width**2 * len(cut.layers) + ends
+def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
+    """Return what a stage with these layers would take."""
+    model = run.model
+    assert isinstance(model, footprint.Transformer)
+    vector = footprint.trained_parameters(model, cut) * DTYPE_BYTES[model.dtype]
+    weights = footprint.frozen_bytes(model, cut) + vector
+    device = weights + 2 * vector  # the accumulated gradient, and that of the current call
+    host = int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)  # and the reduced one
+    host += footprint.copied_bytes(vector)
+    activations, tokens = footprint.Activations.of(model, cut), run.training.batch * model.context
+    microbatch = tokens // pipeline_of(run).microbatches
+    return Forecast(
+        "a stage",
+        parameters_of(model, cut),
+        memory_bytes=device + host,
+        device_bytes=device,
+        host_bytes=max(weights, host + 2 * vector),  # the optimizer step stays on the host
+        activation_bytes_min=activations.size_within(microbatch, 0),
+        activation_bytes_max=activations.size(
+            microbatch if cut.is_last else tokens, footprint.Savings()
+        ),
+    )

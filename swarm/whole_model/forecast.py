@@ -1,41 +1,49 @@
-"""What a whole model takes on each node. No torch here."""
+"""The memory that a whole model takes on each node. No torch here."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.run import ByteTransformerSpec, HuggingFaceSpec, RunSpec, SgdSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Forecast
+from murmura.swarm.models import footprint
 
-_VECTORS: Final = 8
-"""Parameters, gradient and its parts; what was averaged last, its momentum or snapshot, and what is on its way. The optimizer's
-moments come on top."""
+_SHARED_VECTORS: Final = {"collective": 2.5, "gossip": 4.0}
+"""On the host: the outer state or gossip's snapshots, and the buffers of an exchange."""
 
 
 def trained_numbers(run: RunSpec) -> int:
-    """Count what is trained and averaged; 0 where only the model's own code can."""
-    model = run.model
-    share = model.trained_share if isinstance(model, HuggingFaceSpec) else 1.0
-    return int(_numbers(run) * share)
+    """Count the trained parameters; 0 if only the model's own code can."""
+    if not isinstance(run.model, footprint.Transformer):
+        return 0
+    return footprint.trained_parameters(run.model, footprint.whole(run.model))
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Return what a peer takes; () for a model that only its own code can count."""
-    count, trained = _numbers(run), trained_numbers(run)
-    if not count:
+    model = run.model
+    if not isinstance(model, footprint.Transformer):
         return ()
-    vectors = _VECTORS + (1 if isinstance(run.optimizer, SgdSpec) else 2)
-    frozen = count if trained < count else 0
-    size = DTYPE_BYTES[getattr(run.model, "dtype", "float32")]
-    return (Forecast("the whole model", count, (vectors * trained + frozen) * size),)
-
-
-def _numbers(run: RunSpec) -> int:
-    match run.model:
-        case ByteTransformerSpec(layers=layers, width=width):
-            return 12 * layers * width**2 + 512 * width
-        case HuggingFaceSpec(parameters=parameters):
-            return parameters
-        case _:
-            return 0
+    cut = footprint.whole(model)
+    vector = trained_numbers(run) * DTYPE_BYTES[model.dtype]
+    weights = footprint.frozen_bytes(model, cut) + vector
+    device = weights + int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
+    device += footprint.temporary_bytes(model, cut)
+    shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
+    activations = footprint.Activations.of(model, cut)
+    microbatch = max(model.context, footprint.microbatch_tokens(model, None, on_cpu=True))
+    return (
+        Forecast(
+            "the whole model",
+            footprint.parameters_of(model, cut),
+            memory_bytes=device + shared,
+            device_bytes=device,
+            # The model is loaded on the host, and swapped there to evaluate other parameters.
+            host_bytes=max(weights, shared + vector),
+            activation_bytes_min=activations.size_within(model.context, 0),
+            activation_bytes_max=activations.size(
+                min(microbatch, run.training.batch * model.context), footprint.Savings()
+            ),
+        ),
+    )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -63,7 +63,7 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
             options_of,
             read_run_file,
         )
-        from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
+        from murmura.node.run.forecast import check_fits, forecast_lines, forecast_reports
         from murmura.node.run.start import start_lines
 
         known = known_here(loaded.config, loaded.paths)
@@ -80,7 +80,7 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
         if nodes > 1:
             lines.append(f"training starts once {nodes} nodes have joined, including this one")
         report["start"] = began
-        report["forecast"] = [asdict(part) for part in forecasts(spec)]
+        report["forecast"] = forecast_reports(spec, loaded.config)
     if loaded.config.join:
         _check_invite(loaded.config.join)
     if as_json:

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import FiniteRange, LargeCount, text_options
+from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, text_options
 
 
 @click.command()
@@ -88,6 +88,23 @@ from murmura.node.cli.options import FiniteRange, LargeCount, text_options
     help="Freeze the model and train LoRA adapters of this rank, e.g. 16. Requires --model.",
 )
 @click.option(
+    "--base-bits",
+    type=click.Choice([4, 8, 16, 32]),
+    help="Bits per frozen weight; 4 is QLoRA. Requires --lora. [default: the model's own, or fewer to fit]",
+)
+@click.option(
+    "--optimizer-bits",
+    type=click.Choice([8, 32]),
+    help="Bits per value of the optimizer state. Requires --model. [default: 32, or 8 to fit]",
+)
+@click.option(
+    "--memory",
+    type=MemorySizes(),
+    metavar="SIZE[,...]",
+    help="Plan for machines with this much memory, e.g. 16GB. Several sizes create a pipeline with"
+    " a stage for each. Requires --model. [default: this machine's]",
+)
+@click.option(
     "--guests",
     is_flag=True,
     help="Restrict the run to an allowlist owned by this machine's node; see `murmura admit`.",
@@ -104,6 +121,14 @@ def command(*, text: str, lora: int | None, guests: bool, **options: Any) -> Non
     """
     if (options["stages"] or lora) and not options["model"]:
         raise click.UsageError("--stages and --lora require --model")
+    if (options["memory"] or options["optimizer_bits"]) and not options["model"]:
+        raise click.UsageError("--memory and --optimizer-bits require --model")
+    if options["base_bits"] and not lora:
+        raise click.UsageError("--base-bits requires --lora")
+    if (count := len(options["memory"] or ())) > 1:
+        if options["stages"] not in (None, count):
+            raise click.UsageError("--memory takes one size, or one for each of the --stages")
+        options["stages"] = count
     given = {key: value for key, value in options.items() if value is not None}
     if len(given.keys() & {"tokens", "passes", "hours"}) > 1:
         raise click.UsageError("pass only one of --tokens, --passes and --hours")

@@ -220,7 +220,9 @@ def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any
         check_wishes(run, options_of(effective.config))
         check_fits(run, effective.config)
     from murmura.node.assembly.daemon import run_daemon
+    from murmura.node.host.gpu_memory import gpu_memory_bytes
 
+    gpu_memory_bytes(effective.config.device)  # cached for the event loop
     run_daemon(effective, new_epoch=new_epoch)
     _exit_now()
 

@@ -1,0 +1,1 @@
+"""Peak memory of real daemons with large models."""

@@ -1,0 +1,115 @@
+"""Peak resident memory of real daemons with large models, in GB of 10^9 bytes. Exits with 1 above a bound."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.memory.baseline import measure_peft
+from benchmarks.memory.daemons import CONTEXT, Case, measure
+from benchmarks.memory.random_model import LLAMA_8B, MINIMAL, write_random_model
+from benchmarks.memory.watching import GB
+from murmura.node.cli.commands.new import model_on_disk
+from murmura.node.host.limits import processor
+
+BOUNDS: Final = {
+    "lora_peak_gb": 5.5,
+    "qlora_peak_gb": 3.2,
+    "full_bytes_per_parameter": 28.0,
+    "forecast_error": 0.2,
+    "liveness_failures": 0,
+    "qlora_8b_peak_gb": 9.0,
+}
+_DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
+_PARTS: Final = (*_DEFAULT_PARTS, "qlora_8b", "replicas", "pipeline")
+_SMALL: Final = "HuggingFaceTB/SmolLM2-135M"
+_LARGE: Final = "HuggingFaceTB/SmolLM2-1.7B"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.memory", description=__doc__)
+    add = parser.add_argument
+    add("--json", action="store_true", help="print one JSON object")
+    add(
+        "--all",
+        action="store_true",
+        help="also pipelines and an 8B model, which needs 17 GB of disk",
+    )
+    add("--part", action="append", choices=_PARTS, help="run only this part; may be repeated")
+    add("--threads", type=int, default=len(os.sched_getaffinity(0)))
+    options = parser.parse_args()
+    rows = {}
+    for part in options.part or (_PARTS if options.all else _DEFAULT_PARTS):
+        with tempfile.TemporaryDirectory() as folder:
+            rows[part] = _measure(part, Path(folder), options.threads)
+        print(f"{part}: {rows[part]}", file=sys.stderr)
+    figures = summarize(rows)
+    print(json.dumps(figures | rows | processor(), indent=None if options.json else 2))
+    return int(bool(figures["above_bound"]))
+
+
+def summarize(rows: dict[str, dict[str, Any]]) -> dict[str, Any]:
+    """Return the figures that have bounds."""
+    named = {f"{part}_{key}": value for part, row in rows.items() for key, value in row.items()}
+    figures = {key: named[key] for key in BOUNDS if key in named}
+    if errors := [row["forecast_error"] for row in rows.values() if "forecast_error" in row]:
+        figures["forecast_error"] = max(errors)
+        figures["liveness_failures"] = sum(row.get("liveness_failures", 0) for row in rows.values())
+    return figures | {"above_bound": [key for key in figures if figures[key] > BOUNDS[key]]}
+
+
+def _measure(part: str, folder: Path, threads: int) -> dict[str, Any]:
+    model = Path(model_on_disk(_SMALL if part in ("full", "qlora_8b", "replicas") else _LARGE))
+    lora = Case(
+        model=model,
+        limit_gb=5.5,
+        stall_timeout_s=5.0,
+        options={"rank": 16, "base_bits": 16},
+        threads=threads,
+    )
+    qlora = replace(lora, limit_gb=3.2, options={"rank": 16, "base_bits": 4})
+    match part:
+        case "lora":
+            return measure(lora)
+        case "qlora":
+            return measure(qlora)
+        case "qlora_8b":
+            model = write_random_model(folder, LLAMA_8B, tokenizer=model)
+            return measure(
+                replace(
+                    qlora, model=model, limit_gb=9.0, stall_timeout_s=30.0, steps=1, evaluates=False
+                )
+            )
+        case "peft":
+            return {
+                name: measure_peft(
+                    model, quantized=name == "qlora", context=CONTEXT, threads=threads
+                )
+                for name in ("lora", "qlora")
+            }
+        case _:
+            return _full(model, folder)
+
+
+def _full(model: Path, folder: Path) -> dict[str, Any]:
+    """An idle daemon has the libraries and the tokenizer loaded, with a model of negligible size."""
+    minimal = write_random_model(folder, MINIMAL, tokenizer=model)
+    idle = measure(
+        Case(model=minimal, limit_gb=2.0, stall_timeout_s=60.0, steps=1, context=8, evaluates=False)
+    )
+    options = {"optimizer_bits": 8}
+    row = measure(
+        Case(model=model, limit_gb=4.5, stall_timeout_s=3.0, options=options, daemons=2, steps=8)
+    )
+    per_parameter = (row["peak_gb"] - idle["peak_gb"]) * GB / row["parameters"]
+    return row | {"idle_gb": idle["peak_gb"], "bytes_per_parameter": round(per_parameter, 1)}
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,132 @@
+"""Choose how to train a model so that it fits in memory, giving up as little quality as possible."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Literal
+
+from murmura.node.errors import ConfigError
+from murmura.node.run.forecast import Machine, describe_need, forecasts, least_need
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory
+from murmura.swarm.pipeline.forecast import forecast_of
+
+_RANK: Final = 16
+_STAGES_MAX: Final = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """The options that decide a run's memory. None leaves the full precision."""
+
+    rank: int = 0
+    base_bits: Literal[4, 8, 16, 32] | None = None
+    optimizer_bits: Literal[8, 32] | None = None
+    stages: int = 0
+    layers: tuple[int, ...] = ()
+
+    @property
+    def flags(self) -> str:
+        values = {
+            "--lora": self.rank,
+            "--base-bits": self.base_bits,
+            "--optimizer-bits": self.optimizer_bits,
+            "--stages": self.stages,
+        }
+        return " ".join(f"{flag} {value}" for flag, value in values.items() if value)
+
+
+@dataclass(frozen=True, slots=True)
+class Fitter:
+    """Searches for a setup.
+
+    Args:
+      run_of: returns the run that a setup gives.
+      machines: one per stage, or one that stands for all.
+      pretrained: the model has weights, so that adapters are an option.
+    """
+
+    run_of: Callable[[Setup], RunSpec]
+    machines: Sequence[Machine]
+    pretrained: bool
+
+    def choose(self, wanted: Setup, say: Callable[[str], None]) -> Setup:
+        """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
+        chosen = self._first(self._cheaper(wanted))
+        if chosen is None:
+            raise ConfigError(self._shortfall(wanted), self._alternatives(wanted))
+        if chosen.flags != wanted.flags:
+            say(f"Memory: {self._shortfall(wanted)}, so the run uses {chosen.flags}")
+            say(f"  Otherwise, {self._alternatives(wanted, besides=chosen)}")
+        run = self.run_of(chosen)
+        for part, machine in zip(forecasts(run), itertools.cycle(self.machines)):
+            say(f"Memory: {part.name} {describe_need(run, part, machine)}")
+        return chosen
+
+    def _cheaper(self, setup: Setup) -> Iterator[Setup]:
+        """Yield the setup, then ever smaller ones that only fill in what it leaves open."""
+        yield setup
+        if not setup.rank:
+            yield replace(setup, optimizer_bits=setup.optimizer_bits or 8)
+            if setup.optimizer_bits or not self.pretrained:
+                return
+            yield (setup := replace(setup, rank=_RANK))
+        if setup.base_bits is None:
+            yield replace(setup, base_bits=16)
+            yield replace(setup, base_bits=8)
+            yield replace(setup, base_bits=4)
+
+    def _first(self, setups: Iterator[Setup]) -> Setup | None:
+        return next(filter(None, map(self._placed, setups)), None)
+
+    def _placed(self, setup: Setup) -> Setup | None:
+        """Return the setup with its layers assigned to stages, or None if it does not fit."""
+        run = self.run_of(setup)
+        assert isinstance(run.model, HuggingFaceSpec)
+        if self._fits(run):  # even stages are the fastest
+            return replace(setup, layers=even_layers(run.model, setup.stages))
+        if not setup.stages:
+            return None
+        machines = itertools.islice(itertools.cycle(self.machines), setup.stages)
+        sizes = [machine.gpu_bytes or machine.host_bytes for machine in machines]
+        try:
+            layers = layers_for_memory(run.model.layers, sizes, functools.partial(self._cost, run))
+        except ValueError:
+            return None
+        placed = replace(setup, layers=layers)
+        return placed if self._fits(self.run_of(placed)) else None
+
+    def _cost(self, run: RunSpec, cut: Cut) -> int:
+        need = least_need(run, forecast_of(run, cut), self.machines[0])
+        return need.gpu_bytes or need.host_bytes
+
+    def _fits(self, run: RunSpec) -> bool:
+        pairs = zip(forecasts(run), itertools.cycle(self.machines))
+        return all(machine.holds(least_need(run, part, machine)) for part, machine in pairs)
+
+    def _shortfall(self, setup: Setup) -> str:
+        run = self.run_of(setup)
+        return next(
+            f"{'with ' + setup.flags if setup.flags else 'to train all parameters'},"
+            f" {part.name} {describe_need(run, part, machine)}"
+            for part, machine in zip(forecasts(run), itertools.cycle(self.machines))
+            if not machine.holds(least_need(run, part, machine))
+        )
+
+    def _alternatives(self, wanted: Setup, besides: Setup | None = None) -> str:
+        model = self.run_of(wanted).model
+        assert isinstance(model, HuggingFaceSpec)
+        free = Setup(rank=min(wanted.rank, _RANK), stages=wanted.stages)
+        found = [None if besides else self._first(self._cheaper(free))]
+        if len(self.machines) == 1:
+            counts = range(max(2, wanted.stages + 1), min(model.layers, _STAGES_MAX) + 1)
+            found.append(self._first(replace(wanted, stages=count) for count in counts))
+            if besides is None and not any(found):
+                setups = (s for n in counts for s in self._cheaper(replace(free, stages=n)))
+                found.append(self._first(setups))
+        flags = [*(setup.flags for setup in found if setup), "--memory SIZE"]
+        commands = " or ".join(f"`murmura new PATH --model MODEL {each}`" for each in flags)
+        return f"use {commands} for a larger machine"
