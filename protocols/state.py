@@ -81,6 +81,7 @@ class StepCommitted(Generic[StepT]):
     now_s: float
     step: StepT
     byte_count: int
+    on_disk: bool = False
 
 
 Event: TypeAlias = Tick | Fetched | FetchBroken | DonorsLeft | RootNamed | StepCommitted[StepT]
@@ -124,7 +125,8 @@ class StateFetch(Generic[StepT]):
     Args:
       donors: replicas of the part when we were admitted.
       last: no step follows the one that we fetch the state of.
-      kept_bytes_max: how much of committed steps is kept.
+      kept_bytes_max: how much of committed steps is kept in memory.
+      disk_bytes_max: the same for steps on disk.
     """
 
     def __init__(
@@ -133,6 +135,7 @@ class StateFetch(Generic[StepT]):
         *,
         last: bool = False,
         kept_bytes_max: int = _KEPT_BYTES_MAX,
+        disk_bytes_max: int = 0,
     ) -> None:
         self.kept: deque[StepT] = deque()
         """Committed steps to apply after loading, oldest first; the driver takes them out."""
@@ -148,6 +151,7 @@ class StateFetch(Generic[StepT]):
         self._failures = 0
         self._kept_bytes = 0
         self._kept_bytes_max = kept_bytes_max
+        self._disk_bytes_left = disk_bytes_max
 
     @property
     def given_up(self) -> bool:
@@ -232,10 +236,12 @@ class StateFetch(Generic[StepT]):
         return self._ask()
 
     def _keep(self, event: StepCommitted[StepT]) -> list[Effect]:
-        self._kept_bytes += event.byte_count
-        if len(self.kept) >= _KEPT_STEPS_MAX or (
-            self.kept and self._kept_bytes > self._kept_bytes_max
-        ):
+        if event.on_disk:
+            self._disk_bytes_left -= event.byte_count
+        else:
+            self._kept_bytes += event.byte_count
+        is_full = self._kept_bytes > self._kept_bytes_max or self._disk_bytes_left < 0
+        if len(self.kept) >= _KEPT_STEPS_MAX or (self.kept and is_full):
             return self._give_up("it took more steps than are kept meanwhile")
         self.kept.append(event.step)
         return []

@@ -8,7 +8,7 @@ of itself to the command line is a `swarm.mode_info.ModeInfo`.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from murmura.protocols.frames import TensorSpec
     from murmura.swarm.calls import Guard, Rates
     from murmura.swarm.hosting.compute import ComputeThread
+    from murmura.swarm.models.cut import Cut
     from murmura.swarm.resources import Resources
     from murmura.swarm.state.checkpoint import Checkpoint
 
@@ -129,6 +130,10 @@ class RunContext:
     """Whether we reach a peer through others only; of ourselves, whether that is how members reach us."""
     proven: Callable[[bytes], None] = lambda evidence: None
     """Told of evidence that a peer has lied (`protocols.verification.evidence`): the node bans it, and tells the others."""
+    fitting_stages: tuple[int, ...] = ()
+    """The stages that this node's memory can hold, largest first; empty if that is unknown."""
+    fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
+    """Waits until a stage's pretrained weights are on disk; None if all are."""
 
     @property
     def me(self) -> PeerID:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import io
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
@@ -14,19 +15,26 @@ from murmura.node.assembly.node import Node
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import MODEL, text_from_members, who_gets
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
 from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.files import (
     LIST_BYTES_MAX,
     NamedFile,
-    digest_of,
     list_of,
     list_untrusted,
 )
 from murmura.swarm.corpus.source import write_prepared
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.sparse_model import SparseModel
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.huggingface.folder import files_in, is_model_file
+from murmura.swarm.huggingface.folder import (
+    PARTIAL_LIST,
+    check_files,
+    is_model_file,
+    is_weight_file,
+)
+from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.chunks import FetchError
 from murmura.swarm.state.files import replacing, write_all
 
@@ -49,7 +57,7 @@ _OWN_TEXT: Final = "own-text"
 
 
 class RunFiles:
-    """Of one start of training.
+    """Of one run on this node.
 
     Args:
       run: with the place of its model.
@@ -64,23 +72,66 @@ class RunFiles:
         self._told = told
         self._folder = node.membership.folder
         self._text = text_from_members(run, options_of(node.config), self._folder)
-        self._left_bytes = node.config.fetch_max_mb * 1_000_000
+        self._left_bytes = 0
+        self._weights_sha256: str = getattr(run.table, "weights_sha256", "")
+        self._sparse: SparseModel | None = None
 
     # --- from others ---
 
     async def fetch(self, codec: ComputeThread) -> None:
         """Return when all is here that this node needs; waits for members that have it."""
+        self._left_bytes, self._sparse = self._node.config.fetch_max_mb * 1_000_000, None
         fetcher = FileFetcher(self._node.caller, codec)
         model, data = self._run.model, self._run.data
         ours = self._folder / MODEL
         if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours and not ours.is_dir():
             await self._fetch_model(fetcher, model)
+        if (
+            isinstance(model, HuggingFaceSpec)
+            and await trio.Path(model.folder, PARTIAL_LIST).exists()
+        ):
+            await self._retry("model", partial(self._open_sparse, model, codec))
         if self._text is not None and not self._text.exists():
             assert isinstance(data, DocumentsSpec)
             await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
             log.info("fetched the run's text from members")
         self._told("has all files of the run")
         self.problem = ""
+
+    async def fetch_stage(self, cut: Cut) -> None:
+        """Return when a pipeline stage's weights are here; waits for members that have them."""
+        if (sparse := self._sparse) is not None:
+            progress = partial(self._progress, "model")
+            try:
+                await self._retry("model", lambda donors: sparse.fetch_stage(cut, donors, progress))
+            finally:
+                self.problem = ""
+
+    async def fetch_all_weights(self) -> None:
+        """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
+        if self._sparse is not None:
+            try:
+                await self._sparse.complete(await self._donors())
+            except FetchError as error:
+                raise DataError(f"no member gives the rest of the base model: {error}") from error
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the model folder lacks the weights of other stages."""
+        return self._sparse is not None and (self._folder / MODEL / PARTIAL_LIST).exists()
+
+    async def _open_sparse(
+        self, model: HuggingFaceSpec, codec: ComputeThread, donors: Sequence[PeerID]
+    ) -> None:
+        folder, node = Path(model.folder), self._node
+        if not self._weights_sha256:
+            raise DataError(f"{folder} has only part of the weights: {_WHAT_HELPS['model']}")
+        files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
+        self._sparse = SparseModel(
+            folder, files, self._weights_sha256, caller=node.caller, codec=codec, given=node.given,
+            bytes_max=self._left_bytes,
+        )  # fmt: skip
+        await self._sparse.open(donors)
 
     async def _fetch_model(self, fetcher: FileFetcher, model: HuggingFaceSpec) -> None:
         place = self._folder / _LIST
@@ -93,6 +144,9 @@ class RunFiles:
                 await trio.Path(place).unlink()
         if strange := [file.name for file in files if not is_model_file(file.name, model.files)]:
             await self._refuse(f"the run's model has a file {min(strange)}, which no model needs")
+        listed = files
+        if self._weights_sha256:
+            files = tuple(file for file in files if not is_weight_file(file.name))
         if (size := sum(file.byte_count for file in files)) > self._left_bytes:
             await self._refuse(
                 f"the run's model has {size / 1e6:,.0f} MB, more than --fetch-max-mb {self._node.config.fetch_max_mb}"
@@ -103,6 +157,8 @@ class RunFiles:
                 await self._get(
                     fetcher, coming / file.name, file.sha256, "model", bytes_max=file.byte_count
                 )
+        if files != listed:
+            await trio.to_thread.run_sync(_write_list, coming / PARTIAL_LIST, listed)
         await trio.to_thread.run_sync(coming.replace, self._folder / MODEL)
         log.info("fetched the run's model from members: bytes=%d", size)
 
@@ -110,22 +166,29 @@ class RunFiles:
         self, fetcher: FileFetcher, path: Path, sha256: str, what: str, *, bytes_max: int
     ) -> None:
         """Fetch one file, from whoever has it, sooner or later."""
+        bytes_max, progress = min(bytes_max, self._left_bytes), partial(self._progress, what)
+        await self._retry(
+            what, partial(fetcher.fetch, path, sha256, bytes_max=bytes_max, progress=progress)
+        )
+        self._left_bytes -= (await trio.Path(path).stat()).st_size
 
-        def progress(done: int, total: int) -> None:
-            self.problem = ""  # somebody gives it by now
-            self._told(f"fetches the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
+    def _progress(self, what: str, done: int, total: int) -> None:
+        self.problem = ""  # somebody gives it by now
+        self._told(f"fetches the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
+    async def _donors(self) -> list[PeerID]:
+        donors = sorted(await self._node.host.peers())
+        self._node.rng.shuffle(donors)
+        return donors
+
+    async def _retry(self, what: str, fetch: Callable[[Sequence[PeerID]], Awaitable[None]]) -> None:
         began_s = trio.current_time()
         while True:
             self._told(f"fetches the run's {what}")
-            donors = sorted(await self._node.host.peers())
-            self._node.rng.shuffle(donors)
             try:
-                await fetcher.fetch(
-                    *(path, sha256, donors[:_DONORS_MAX]),
-                    bytes_max=min(bytes_max, self._left_bytes),
-                    progress=progress,
-                )
+                await fetch((await self._donors())[:_DONORS_MAX])
+            except DataError as error:
+                await self._refuse(str(error))
             except FetchError as error:
                 if trio.current_time() > began_s + _PATIENCE_S:
                     self._say(
@@ -134,7 +197,6 @@ class RunFiles:
             except OSError as error:
                 self._say(f"the run's {what} cannot be kept: {error.strerror or error}")
             else:
-                self._left_bytes -= (await trio.Path(path).stat()).st_size
                 return
             await trio.sleep(_AGAIN_S)
 
@@ -171,13 +233,12 @@ class RunFiles:
 
     async def _give_model(self, model: HuggingFaceSpec) -> None:
         folder = Path(model.folder)
-        files = await trio.to_thread.run_sync(files_in, folder, model.files)
-        if digest_of(files) != model.sha256:
-            return
+        files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
         await trio.to_thread.run_sync(_write_list, self._folder / _LIST, files)
         await self._node.given.offer(self._folder / _LIST, model.sha256)
         for file in files:
-            await self._node.given.offer(folder / file.name, file.sha256)
+            if self._sparse is None or not is_weight_file(file.name):
+                await self._node.given.offer(folder / file.name, file.sha256)
 
     def _write_text(self, path: Path, data: DocumentsSpec) -> None:
         options = options_of(self._node.config)

@@ -23,11 +23,11 @@ from murmura.node.modes import build_mode
 from murmura.node.run.export_options import check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
 from murmura.node.run.file_places import remember_model_folder, text_from_members, with_model_folder
-from murmura.node.run.forecast import check_fits, forecasts, room_for_activations
+from murmura.node.run.forecast import check_fits, fitting_stages, forecasts, room_for_activations
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Service
-from murmura.protocols.run import RunSpec, ScriptExpertsSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec, ScriptExpertsSpec
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
@@ -62,14 +62,24 @@ def build_services(node: Node) -> Iterable[Service]:
     remember_model_folder(run, folder)
     for line in start_lines(run, folder.parent):
         log.info("start: %s", line)
-    context = context_of(node, run)
+    files = _files_of(node, run.mode)
+    context = dataclasses.replace(
+        context_of(node, run),
+        fitting_stages=fitting_stages(run, node.config),
+        fetch_weights=files.fetch_stage,
+    )
     if not run.security.verify:
-        return (TrainingService(node, build_mode(context)),)
+        return (TrainingService(node, build_mode(context), files),)
     evidence = evidence_of(node)
     mode = build_mode(dataclasses.replace(context, proven=evidence.found))
     assert isinstance(mode, Judging)  # no other run is verified
     evidence.judges = mode.judges
-    return TrainingService(node, mode), evidence
+    return TrainingService(node, mode, files), evidence
+
+
+def _files_of(node: Node, service: str) -> RunFiles:
+    run = with_model_folder(node.run, node.config.model, node.membership.folder)
+    return RunFiles(node, run, told=partial(node.life.needs_state, service))
 
 
 def evidence_of(node: Node) -> EvidenceService:
@@ -125,14 +135,14 @@ async def _founding(node: Node) -> bool:
 class TrainingService:
     """A run's mode on this node."""
 
-    def __init__(self, node: Node, mode: Mode) -> None:
+    def __init__(self, node: Node, mode: Mode, files: RunFiles | None = None) -> None:
         self._node = node
         self._mode = mode
         self._resources: Resources | None = None
         self.name = mode.name
         self._refused = ""
         """Why the run's data is not read; nothing is done then."""
-        self._files: RunFiles | None = None
+        self._files = files or _files_of(node, mode.name)
         self._forecasts = forecasts(node.run)
         self._endpoints = Endpoints(
             node.host,
@@ -179,8 +189,8 @@ class TrainingService:
         ):
             self._resources = resources
             try:
-                files = await self._gather_files(resources)
-                nursery.start_soon(files.give)
+                await self._files.fetch(resources.codec)
+                nursery.start_soon(self._files.give)
                 await trio.to_thread.run_sync(node.checkpoints.best.restore)
                 await nursery.start(mode.run, resources)
                 nursery.start_soon(self._monitor)
@@ -190,14 +200,6 @@ class TrainingService:
             finally:
                 self._resources = None
                 self._endpoints.close()
-
-    async def _gather_files(self, resources: Resources) -> RunFiles:
-        """Have what the run names by hash: its model, and its text where this node has none of its own."""
-        node = self._node
-        run = with_model_folder(node.run, node.config.model, node.membership.folder)
-        files = self._files = RunFiles(node, run, told=partial(node.life.needs_state, self.name))
-        await files.fetch(resources.codec)
-        return files
 
     async def _monitor(self) -> None:
         """Store divergence for later exports, and log the warnings when the run finishes."""
@@ -240,7 +242,7 @@ class TrainingService:
 
     def progress(self) -> Progress:
         """Say how training goes; O(1)."""
-        if problem := self._refused or (self._files.problem if self._files is not None else ""):
+        if problem := self._refused or self._files.problem:
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
         if warnings := self._node.checkpoints.best.history.warnings:
@@ -287,7 +289,16 @@ class TrainingService:
         warnings = (
             [] if progress.finished else ["the run has not finished: this is not the final model"]
         )
+        model = self._node.run.model
+        lacks_base = self._files.is_partial and isinstance(model, HuggingFaceSpec) and model.lora
         try:
+            if lacks_base and options.get("merged"):
+                await self._files.fetch_all_weights()
+            elif lacks_base:
+                warnings.append(
+                    "this node has only its stage of the base model: load the adapters on a complete"
+                    " copy, or use `murmura export --merged`"
+                )
             facts = await self._mode.export(path, options)
             if best:
                 warnings += best_model_warnings(facts["step"], self._node.run.first_step)

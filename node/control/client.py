@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 import time
 from collections.abc import Iterator
@@ -96,6 +97,14 @@ class ControlClient:
         with self._explaining(TIMEOUT_S):
             self._socket.settimeout(TIMEOUT_S)
             self._socket.sendall(pack_request(Request(method=method, params=dict(params))))
+
+    def call_patiently(self, method: str, *, silence_s: float, **params: Scalar) -> Any:
+        """Like `call`, for work of any length: fails only if the daemon stops responding for `silence_s`."""
+        self.ask(method, **params)
+        while not select.select([self._socket], [], [], silence_s)[0]:
+            with ControlClient(self._path, timeout_s=silence_s) as probe:
+                probe.call("status", timeout_s=silence_s)
+        return self.answer(silence_s)
 
     def answer(self, timeout_s: float) -> Any:
         """Return the result of what was asked. Raises what `call` does."""

@@ -8,6 +8,7 @@ deadline around it. What is sent is bounded, how long it may take to be sent is 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import socket
 import struct
@@ -47,7 +48,9 @@ TRANSFER_S: Final = 5.0
 LOOK_EVERY_S: Final = 10.0
 """Whether our socket is still there."""
 HANDLER_S: Final = 3700.0
-"""The longest command, `ended`, waits for a drain, which takes an hour at most; `export` writes a large file."""
+"""The longest command, `ended`, waits for a drain, which takes an hour at most."""
+_UNLIMITED: Final = ("export",)
+"""Commands whose time grows with the model. Their transfers time out when they stall."""
 LAST_ANSWERS_S: Final = 1.0
 """For what is still asked when the node has left."""
 _UCRED: Final = struct.Struct("3i")
@@ -181,7 +184,7 @@ class ControlServer:
                 ControlFailure(code="unknown-method", reason=reason, hint=f"known: {known}")
             )
         try:
-            with trio.fail_after(HANDLER_S):
+            with trio.fail_after(math.inf if request.method in _UNLIMITED else HANDLER_S):
                 return pack_result(await handler(request.params))
         except ControlError as error:
             failure = ControlFailure(code=error.code, reason=error.reason, hint=error.hint)

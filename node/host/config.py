@@ -74,7 +74,7 @@ class NodeConfig:
     """The run's model folder on this machine, where it is another one than the run file names."""
     share_text: bool = False
     """Give the run's text to members also where the run is public: whoever learns of it may take part."""
-    fetch_max_mb: Annotated[int, Range(1, 1 << 30)] = 20_000
+    fetch_max_mb: Annotated[int, Range(1, 1 << 30)] = 40_000
     """At most so much is fetched of a run's model and text."""
     data_folders: Annotated[tuple[Annotated[str, Size(1, 4096)], ...], Size(0, 16)] = ()
     """Folders in which a run that was fetched from peers may name its text. Elsewhere it could probe files of one's own."""

@@ -12,6 +12,7 @@ from murmura.node.run.checkpoint_export import explained, export_checkpoints, wr
 from murmura.node.run.export_options import no_best_model
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation, ValidationHistory, best_model_warnings
+from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
@@ -78,4 +79,6 @@ def _load(
         for part in parts
         for name, tensor in load_checkpoint(retained[part], None).items()
     }
-    return StoredModel(validation.step, parameters, {"validation_loss": validation.loss})
+    return StoredModel(
+        validation.step, SpooledTensors(parameters), {"validation_loss": validation.loss}
+    )

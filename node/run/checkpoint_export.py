@@ -13,6 +13,7 @@ from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
 from murmura.swarm.state.export import ExportError
@@ -112,7 +113,7 @@ def _load(run: RunSpec, parts: Sequence[Checkpoint], needed: Sequence[str]) -> S
         for part in parts
         for name, tensor in load_parameters(part).items()
     }
-    return StoredModel(step, parameters)
+    return StoredModel(step, SpooledTensors(parameters))
 
 
 def _first_readable(

@@ -70,14 +70,16 @@ def _exchange(staffing: Staffing, slow: int, fast: int) -> dict[PeerID, int]:
     """Name who is to change between two stages: one who goes to the slower one, and perhaps one who comes for it."""
     gap = staffing.speed(fast) - staffing.speed(slow)
     givers, takers = staffing.staying(fast), staffing.staying(slow)
-    if len(givers) > _STAY_MIN:
-        mover = _best(staffing, givers, gap, back=0.0)
+    movers = [status for status in givers if status.can_host(slow)]
+    returners = [status for status in takers if status.can_host(fast)]
+    if movers and len(givers) > _STAY_MIN:
+        mover = _best(staffing, movers, gap, back=0.0)
         if mover is not None:
             return {mover.member.peer: slow}
-    if min(len(givers), len(takers)) < _STAY_MIN:
+    if min(len(givers), len(takers)) < _STAY_MIN or not (movers and returners):
         return {}
-    slowest = min(takers, key=lambda s: (staffing.speed_of(s), s.member.peer))
-    mover = _best(staffing, givers, gap, back=staffing.speed_of(slowest))
+    slowest = min(returners, key=lambda s: (staffing.speed_of(s), s.member.peer))
+    mover = _best(staffing, movers, gap, back=staffing.speed_of(slowest))
     return {mover.member.peer: slow, slowest.member.peer: fast} if mover is not None else {}
 
 

@@ -140,6 +140,14 @@ class PartCall:
     summed: bool
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChunkCall(PartCall):
+    """Like `PartCall`, for `count` elements from `start` of the part. The service is `reduce-chunk`."""
+
+    start: Natural
+    count: Annotated[int, Range(1, 1 << 20)]
+
+
 _STAGE_CALLS: dict[str, type[Any]] = {
     "work": WorkCall, "settle": SettleCall, "claim": ClaimCall, "handed": HandedCall, "fetch": FetchCall,
 }  # fmt: skip

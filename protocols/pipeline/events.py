@@ -16,6 +16,7 @@ from murmura.protocols.core import (
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import Announcement
+from murmura.protocols.pipeline.progress import ProgressReport
 from murmura.protocols.pipeline.view import Ballot, Record, View
 
 FAREWELLS_MAX: Final = 64
@@ -38,7 +39,11 @@ class LedgerSettings:
     """A peer not heard for this long is suspected; `calm_pace` times as long while there is nothing to do. At once, when the
     transport has lost it."""
     reduce_s: float = 20.0
-    """A member that has not reduced by then is removed: the bound on how long a stuck one stops the rest."""
+    """After this long without progress, a member that has not reduced is removed."""
+    reduce_bytes_max: int = 0
+    """Reported progress beyond this does not extend a reduction."""
+    work_s_max: float = 0.0
+    """Reported progress extends a lease by at most this."""
     lease_s: float = 60.0
     """After this long an idle trainer is given what another still holds; doubled each time that happens."""
     calm_pace: int = 8
@@ -96,6 +101,15 @@ class ReduceFailed:
 
 
 @dataclass(frozen=True, slots=True)
+class Progressed:
+    """A peer has reported progress."""
+
+    now_s: float
+    peer: PeerID
+    report: ProgressReport
+
+
+@dataclass(frozen=True, slots=True)
 class StateLoaded:
     """The stage's state has been fetched, verified and brought up to date: we can serve."""
 
@@ -126,7 +140,7 @@ class StopWanted:
 
 Event: TypeAlias = (
     Received | Tick | PeerDown | ContactsFound | Heard | TallyChanged | ReduceFinished | ReduceFailed
-    | StateLoaded | FetchFailed | DrainWanted | StopWanted | FoundFalse
+    | StateLoaded | FetchFailed | DrainWanted | StopWanted | FoundFalse | Progressed
 )  # fmt: skip
 
 

@@ -36,6 +36,7 @@ from murmura.protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
+from murmura.protocols.pipeline.progress import ProgressReport
 from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.reducers import Reducers
 from murmura.protocols.pipeline.view import (
@@ -197,6 +198,15 @@ class Leader:
             case Speed():
                 self._members.take_speed(peer, message)
                 return []
+
+    def progressed(self, now_s: float, peer: PeerID, report: ProgressReport) -> None:
+        """Give slow work more time."""
+        if peer not in self._view or report.index != self._record.index:
+            return
+        self.leases.extend(now_s, unpack_ids(report.working), self.settings.work_s_max)
+        if self.phase is Phase.REDUCING:
+            byte_count = min(report.reduced_bytes, self.settings.reduce_bytes_max)
+            self._reducers.advanced(now_s, peer, byte_count, since_s=self._reduce_since_s)
 
     def peer_down(self, now_s: float, peer: PeerID) -> list[Effect]:
         """The transport says this peer is gone."""
@@ -433,7 +443,8 @@ class Leader:
         return self._changed_at_s + share * _MEMBER_COST_S * len(self._view)
 
     def _reduces_for_too_long(self, now_s: float) -> bool:
-        late = now_s - self._reduce_since_s > self.settings.reduce_s
+        since_s = max(self._reduce_since_s, self._reducers.advanced_s)
+        late = now_s - since_s > self.settings.reduce_s
         return late and self.phase is Phase.REDUCING
 
     def _is_stuck(self, now_s: float) -> bool:

@@ -34,6 +34,7 @@ class _Dealt:
 
     since_s: float
     times: int = 1
+    extended_s: float = 0.0
 
 
 class Leases:
@@ -118,6 +119,12 @@ class Leases:
         self._hold(trainer, holding | on_its_way & before)
         return lost
 
+    def extend(self, now_s: float, ids: int, most_s: float) -> None:
+        """Restart the clocks of microbatches that a member is working on, up to `most_s` after they were dealt."""
+        for microbatch in ids_of(ids & self._held_by_any):
+            dealt = self._dealt[microbatch]
+            dealt.extended_s = min(now_s - dealt.since_s, most_s)
+
     def _hold(self, trainer: PeerID, ids: int) -> None:
         """Note what a trainer holds; nobody else holds any of it."""
         self._held_by_any = self._held_by_any & ~self._held.get(trainer, 0) | ids
@@ -180,7 +187,8 @@ class Leases:
         overdue, next_s = 0, math.inf
         for microbatch in ids_of(needed):
             dealt = self._dealt[microbatch]
-            due_s = dealt.since_s + self._lease_s * 2 ** min(dealt.times - 1, _DOUBLINGS_MAX)
+            lease_s = self._lease_s * 2 ** min(dealt.times - 1, _DOUBLINGS_MAX)
+            due_s = dealt.since_s + dealt.extended_s + lease_s
             if now_s > due_s:
                 overdue |= 1 << microbatch
             else:

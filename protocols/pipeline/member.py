@@ -37,6 +37,7 @@ from murmura.protocols.pipeline.events import (
     Learned,
     LedgerSettings,
     OfferState,
+    Progressed,
     ReduceFailed,
     ReduceFinished,
     Spread,
@@ -100,6 +101,7 @@ class Ledger:
       incarnation: random; a restarted node must not be taken for its former self.
       rng: breaks symmetry between candidates; seeded by the simulator.
       founder: create the run: we are its only member, hosting `stage` (or stage 0).
+      fits: the stages that this node can hold, the preferred one first; empty for any.
       holds: the committed state this node still has from before it was expelled.
       begins_with: the first record of a term that was agreed on without a ledger (protocols.pipeline.restart).
       observer: never ask to join; follow the records, as the trainer of a node that hosts nothing needs.
@@ -116,6 +118,7 @@ class Ledger:
         begins_with: Record | None = None,
         observer: bool = False,
         stage: int | None = None,
+        fits: tuple[int, ...] = (),
         holds: HeldState | None = None,
         now_s: float = 0.0,
     ) -> None:
@@ -123,6 +126,7 @@ class Ledger:
         self.incarnation = incarnation
         self.settings = settings
         self.wanted_stage = stage
+        self.fits = fits
         self.observer = observer
         self.holds = holds
         self.record: Record | None = None
@@ -249,6 +253,10 @@ class Ledger:
                 return [Send(event.ballot.peer, reduced)] if reduced is not None else []
             case ReduceFailed():
                 return self._reduce_failed(event)
+            case Progressed():
+                if self.lead is not None:
+                    self.lead.progressed(event.now_s, event.peer, event.report)
+                return []
             case StateLoaded():
                 self.synced = True
                 return self._report()
@@ -575,6 +583,7 @@ class Ledger:
             synced=self.synced,
             leaving=self.leaving,
             broken=self.broken,
+            fits=self.fits,
         )
 
     def _report(self) -> list[Effect]:
@@ -796,7 +805,7 @@ class Ledger:
         return self._maybe_stand(now_s)
 
     def _join_wanted(self) -> JoinWanted:
-        return JoinWanted(self.incarnation, self.wanted_stage, self.holds)
+        return JoinWanted(self.incarnation, self.wanted_stage, self.holds, self.fits)
 
     def _knock(self, now_s: float) -> list[Effect]:
         """As an outsider, ask the next contact to admit us; as an observer, to name the leader."""

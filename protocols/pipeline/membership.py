@@ -139,7 +139,12 @@ class Membership:
             return unknown(member, speed)
         counted = unpack_ids(report.counted).bit_count()
         return MemberStatus(
-            member, synced=report.synced, leaving=report.leaving, counted=counted, speed=speed
+            member,
+            synced=report.synced,
+            leaving=report.leaving,
+            counted=counted,
+            speed=speed,
+            fits=report.fits,
         )
 
     def tallies(self) -> tuple[MemberTally, ...]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, ClassVar, Final, TypeAlias
 
 import msgpack
 
@@ -26,7 +26,15 @@ from murmura.protocols.pipeline.view import (
     Record,
     unpack_ids,
 )
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import (
+    Natural,
+    Range,
+    SchemaError,
+    Size,
+    decode,
+    encode,
+    encode_for_peers,
+)
 
 LEDGER_SERVICE: Final = "ledger"
 SPEED_MIN: Final = 1e-6
@@ -34,6 +42,8 @@ SPEED_MAX: Final = 1e6
 """Microbatches a second: no machine is outside of these, and their sum leaves a float its digits."""
 
 ReasonText = Annotated[str, Size(0, 200)]
+Stages = Annotated[tuple[Annotated[int, Range(0, 1023)], ...], Size(0, 1024)]
+"""The stages that fit a node's memory, the preferred one first; empty for any. Only in runs with `pipeline.layers`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +63,8 @@ class Heartbeat:
 class TallyReport:
     """Member -> lead: what my gradient contains by now. Cumulative, so any later one replaces it."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("fits",)
+
     index: Natural
     step: Natural
     """The step being accumulated."""
@@ -63,6 +75,7 @@ class TallyReport:
     """It drains: keep it for the step in progress if that is free, then let it go."""
     broken: bool = False
     """Its gradient of this step cannot be used (device error, non-finite), or its fetch failed: fence it."""
+    fits: Stages = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,10 +118,13 @@ class HeldState:
 class JoinWanted:
     """Outsider -> lead: let me host a stage. Repeated until a record admits this incarnation."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("fits",)
+
     incarnation: Natural
     stage: Annotated[int, Range(0, 1023)] | None = None
     """None leaves the choice to the leader (protocols.pipeline.placement)."""
     holds: HeldState | None = None
+    fits: Stages = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,7 +279,9 @@ _TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
 
 def encode_message(message: Message) -> dict[str, Any]:
     """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
+    has_added = isinstance(message, JoinWanted | TallyReport | Promise)
+    body = encode_for_peers(message) if has_added else encode(message)
+    return {"tag": _TAG_OF[type(message)], "body": body}
 
 
 def decode_message_untrusted(data: Any) -> Message:

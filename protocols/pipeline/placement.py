@@ -3,6 +3,7 @@
 Rules of this file:
   - The state of a stage lives only in its synced members, so the last of them stays until another one has it.
   - A member is moved only from a stage that keeps a synced member without it, and only to one where it can get the state.
+  - No node is given a stage that it says does not fit its memory.
 """
 
 from __future__ import annotations
@@ -26,11 +27,18 @@ class MemberStatus:
     """Microbatches in its gradient: what moving it would throw away."""
     speed: float | None = None
     """Microbatches a second that it could do, as it says itself."""
+    fits: tuple[int, ...] = ()
+    """The stages that it can hold; empty for any."""
+
+    def can_host(self, stage: int) -> bool:
+        return not self.fits or stage in self.fits
 
 
 def unknown(member: Member, speed: float | None = None) -> MemberStatus:
     """What is known of a member that has not reported yet: it is taken to have what it was admitted with."""
-    return MemberStatus(member, synced=False, leaving=False, counted=0, speed=speed)
+    return MemberStatus(
+        member, synced=False, leaving=False, counted=0, speed=speed, fits=(member.stage,)
+    )
 
 
 class Staffing:
@@ -139,7 +147,7 @@ class Staffing:
     # --- who hosts what ---
 
     def stage_for(self, join: JoinWanted) -> int:
-        """Return the stage whose present state the newcomer holds, its own wish, or the slowest one."""
+        """Return the stage whose present state the newcomer holds, its own wish, or the slowest one that fits it."""
         if (
             join.holds is not None
             and (join.holds.epoch, join.holds.step) == (self.epoch, self.step)
@@ -148,7 +156,8 @@ class Staffing:
             return join.holds.stage
         if join.stage is not None and join.stage < self.stages:
             return join.stage
-        return min(range(self.stages), key=lambda stage: (self.speed(stage), stage))
+        fitting = [stage for stage in join.fits if stage < self.stages]
+        return min(fitting or range(self.stages), key=self.speed)
 
     def may_leave(self, leaver: MemberStatus) -> bool:
         """Tell whether nothing is lost with a leaving member: its stage's state is held by one that stays."""
@@ -173,9 +182,29 @@ class Staffing:
         """
         for stage in range(self.stages):
             has_donor = self._is_initial or any(s.synced for s in self._leaving[stage].values())
-            if has_donor and len(self._staying[stage]) < replicas:
-                peer = self._spare(keep=replicas)
-                return (peer, stage) if peer is not None else None
+            is_short = has_donor and len(self._staying[stage]) < replicas
+            if is_short and (move := self._move_towards(stage, keep=replicas)) is not None:
+                return move
+        return None
+
+    def _move_towards(self, stage: int, *, keep: int) -> tuple[PeerID, int] | None:
+        """Return the first of the fewest moves that add a member to a stage.
+
+        A spare member that is too small for it can relieve a larger one elsewhere, which moves next.
+        """
+        if all(len(members) <= keep for members in self._staying):
+            return None
+        targets = [stage]
+        for target in targets:
+            if (peer := self._spare(target, keep=keep)) is not None:
+                return peer, target
+            targets += [
+                other
+                for other, members in enumerate(self._staying)
+                if other not in targets
+                and len(members) == keep
+                and any(s.synced and s.can_host(target) for s in members.values())
+            ]
         return None
 
     def reinforce(self) -> tuple[PeerID, int] | None:
@@ -183,16 +212,20 @@ class Staffing:
         if any(self._leaving) or any(not s.synced for g in self._staying for s in g.values()):
             return None
         for stage in range(self.stages):
-            if len(self._staying[stage]) == 1:
-                peer = self._spare(keep=2)
-                return (peer, stage) if peer is not None else None
+            if len(self._staying[stage]) == 1 and (peer := self._spare(stage, keep=2)) is not None:
+                return peer, stage
         return None
 
-    def _spare(self, *, keep: int) -> PeerID | None:
-        """Choose from the stage with the most members one whose leaving costs least, if `keep` synced ones remain."""
-        crowd = max(self._staying, key=len).values()
+    def _spare(self, target: int, *, keep: int) -> PeerID | None:
+        """Choose a member that fits `target` and costs least, from the fullest stage, if `keep` synced ones remain."""
+        crowds = (
+            members.values()
+            for members in self._staying
+            if len(members) > keep and any(s.can_host(target) for s in members.values())
+        )
+        crowd = list(max(crowds, key=len, default=()))
         synced = sum(s.synced for s in crowd)
-        able = [s for s in crowd if synced - s.synced >= keep]
+        able = [s for s in crowd if synced - s.synced >= keep and s.can_host(target)]
         if not able:
             return None
         return min(able, key=lambda s: (s.synced, s.counted, s.member.peer)).member.peer

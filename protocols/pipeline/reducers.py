@@ -8,13 +8,14 @@ from collections.abc import Collection
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import Reduced
+from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.view import StageCommit, View
 
 
 class Reducers:
     """Of one view. A new one begins with each record."""
 
-    __slots__ = ("_me", "_stages", "_view", "done", "given_up", "stuck")
+    __slots__ = ("_me", "_progress", "_stages", "_view", "advanced_s", "done", "given_up", "stuck")
 
     def __init__(self, me: PeerID, view: View, *, stages: int) -> None:
         self._me = me
@@ -25,6 +26,17 @@ class Reducers:
         """Who says so -> who does not give it what it needs."""
         self.given_up: Collection[PeerID] = ()
         """Who is gone while the others go on reducing."""
+        self.advanced_s = -math.inf
+        """Until when the reduction is known to have made progress."""
+        self._progress: dict[PeerID, tuple[int, float]] = {}
+
+    def advanced(self, now_s: float, peer: PeerID, byte_count: int, *, since_s: float) -> None:
+        """Credit a member's new bytes with the time that they take at the lowest rate, but never in advance."""
+        before, until_s = self._progress.get(peer, (0, since_s))
+        if byte_count > before and peer not in self.done:
+            until_s = min(now_s, max(until_s, since_s) + (byte_count - before) / RATE_MIN)
+            self._progress[peer] = byte_count, until_s
+            self.advanced_s = max(self.advanced_s, until_s)
 
     def take(self, peer: PeerID, message: Reduced) -> bool:
         """Note that a member is done; tell whether nobody is waited for any more."""

@@ -424,9 +424,12 @@ class Trainer:
         attempt = route.next_attempt()
         number = self._number(Call(peer, route, hop.stage, hop, attempt, now_s, size))
         route.asking = number
+        deadline_s = wiring.deadline_s(peer)
+        # What may be counted cannot go to another replica before this one has finished it.
+        patient = hop.count or wiring.is_last_resort(deadline_s)
         ask = AskStage(
             number, peer, hop.kind, self.step, route.microbatch, hop.stage, hop.count, attempt,
-            route.grant, wiring.deadline_s(peer),
+            route.grant, deadline_s, patient,
         )  # fmt: skip
         return [ask]
 

@@ -110,6 +110,8 @@ class AskStage:
     attempt: Attempt
     grant: Grant
     deadline_s: float
+    patient: bool = False
+    """The deadline restarts whenever the member shows progress."""
 
 
 @dataclass(frozen=True, slots=True)

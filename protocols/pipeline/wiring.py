@@ -188,6 +188,10 @@ class Wiring:
         patience_s = max(self._floor_s, 2 * middle + 10 * deviation)
         return min(self._ceiling_s, patience_s * 2.0**replica.timeouts)
 
+    def is_last_resort(self, deadline_s: float) -> bool:
+        """Tell whether a timeout would gain nothing: there is no other replica, or no longer deadline."""
+        return len(self._replicas) == 1 or deadline_s >= self._ceiling_s
+
     def _speed(self, peer: PeerID, replica: _Replica) -> float:
         """Return the seconds for a request of size 1. Who was never measured is taken for the best of the others, so that it is tried; slower through a relay."""
         if replica.seconds_per_size is not None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import mmap
 import os
-import tempfile
 import weakref
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,29 +16,19 @@ from murmura.swarm.state.manifest import Manifest
 class ChunkFile:
     """A target for `ChunkFetch`. Chunks that were never reserved take no disk space. Methods raise OSError.
 
-    Args:
-      descriptor: closed with the last reference to this object, so no thread can outlive it.
+    The file is created if missing. It is closed with the last reference to this object, so no thread can outlive it.
     """
 
-    def __init__(self, descriptor: int, manifest: Manifest) -> None:
-        self.descriptor = descriptor
+    def __init__(self, path: Path, manifest: Manifest) -> None:
+        self.path = path
         self.manifest = manifest
         self._byte_count = manifest.byte_count
-        weakref.finalize(self, os.close, descriptor)
-        if os.fstat(descriptor).st_size != self._byte_count:
-            os.ftruncate(descriptor, self._byte_count)
-
-    @classmethod
-    def at(cls, path: Path, manifest: Manifest) -> ChunkFile:
-        """Open or create a file, keeping its contents."""
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        return cls(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), manifest)
-
-    @classmethod
-    def temporary(cls, folder: Path | None, manifest: Manifest) -> ChunkFile:
-        """Create a file without a name, which even a crash does not leave behind."""
-        with tempfile.TemporaryFile(dir=folder) as file:
-            return cls(os.dup(file.fileno()), manifest)
+        self.descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        weakref.finalize(self, os.close, self.descriptor)
+        self.is_new = os.fstat(self.descriptor).st_size != self._byte_count
+        if self.is_new:
+            os.ftruncate(self.descriptor, self._byte_count)
 
     def reserve(self, chunks: Iterable[int]) -> None:
         """Allocate disk space before `chunk` is written: a mapping that runs out of it kills the process."""

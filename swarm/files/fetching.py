@@ -7,7 +7,6 @@ against that list, and in the end the file itself: whose list was false is blame
 from __future__ import annotations
 
 import hashlib
-import mmap
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -18,8 +17,10 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import Caller
+from murmura.swarm.files.chunk_file import ChunkFile
 from murmura.swarm.files.manifests import FILES_SERVICE, VERSION, check_file_untrusted
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.state.chunks import ChunkFetch, FetchError
 from murmura.swarm.state.fetch import FetchPlan
 from murmura.swarm.state.files import PARTIAL_SUFFIX
@@ -85,50 +86,32 @@ class FileFetcher:
         self._caller.guard.fault(peer, RemoteProtocolError(reason, peer))
 
 
-class _PartialFile:
-    """A file that is being fetched, mapped into memory. Its room on the disk is taken at once: a map that runs out of it kills."""
+class _PartialFile(ChunkFile):
+    """A file that is being fetched completely."""
 
     def __init__(self, path: Path, manifest: Manifest) -> None:
-        self._path = path
-        self._manifest = manifest
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            self._is_new = os.fstat(descriptor).st_size != manifest.byte_count
-            os.ftruncate(descriptor, manifest.byte_count)
-            os.posix_fallocate(descriptor, 0, manifest.byte_count)
-            self._map = mmap.mmap(descriptor, manifest.byte_count)
+            super().__init__(path, manifest)
+            os.posix_fallocate(self.descriptor, 0, manifest.byte_count)
         except OSError:
             path.unlink(missing_ok=True)
             raise
-        finally:
-            os.close(descriptor)
-        self._data = memoryview(self._map)
 
-    def chunk(self, index: int) -> memoryview:
-        span = self._manifest.chunk_range(index)
-        return self._data[span.start : span.stop]
-
-    def whole_chunks(self) -> list[int]:
+    def whole_chunks(self) -> set[int]:
         """Return which chunks are here from before."""
-        if self._is_new:
-            return []
-        return [
-            index
-            for index, digest in enumerate(self._manifest.chunks)
-            if hashlib.sha256(self.chunk(index)).digest() == digest
-        ]
+        chunks = range(0 if self.is_new else len(self.manifest.chunks))
+        return set(chunks).difference(self.missing(chunks))
 
     def keep(self, path: Path, sha256: str) -> bool:
         """Give the file its name if it is the one with this hash; else delete it."""
-        self._map.flush()
-        with self._path.open("rb") as file:
+        with self.path.open("rb") as file:
             digest = hashlib.sha256()
             while data := file.read(_READ_BYTES):
                 digest.update(data)
+                advance()
             os.fsync(file.fileno())
         if digest.hexdigest() != sha256:
-            self._path.unlink()
+            self.path.unlink()
             return False
-        self._path.replace(path)
+        self.path.replace(path)
         return True

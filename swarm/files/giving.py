@@ -20,6 +20,7 @@ from murmura.swarm.state.manifest import Manifest
 class _Given:
     path: Path
     manifest: Manifest
+    is_sparse: bool = False
 
 
 class GivenFiles:
@@ -39,6 +40,10 @@ class GivenFiles:
             self._files[sha256] = _Given(path, manifest)
         return manifest is not None
 
+    def offer_sparse(self, path: Path, manifest: Manifest) -> None:
+        """Give whichever chunks of a file are here when they are asked for."""
+        self._files[manifest.part] = _Given(path, manifest, is_sparse=True)
+
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call."""
         call = state_call_untrusted(StateCall, incoming.message)
@@ -52,6 +57,8 @@ class GivenFiles:
         if call.chunk >= len(manifest.chunks):
             raise Refusal("bad-request", f"there are {len(manifest.chunks)} chunks")
         data = await trio.to_thread.run_sync(_read, given, call.chunk)
+        if data is None and given.is_sparse:
+            raise Refusal("not-here", "this node has only other chunks of that file")
         if data is None:  # we would be taken for a liar
             self._files.pop(call.part, None)
             raise Refusal("not-here", "that file has changed here")

@@ -12,11 +12,14 @@ from murmura.protocols.run.files import digest_of
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
+from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.huggingface.config import check_spec, counts_of, open_config
+from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.folder import check_files, files_in, has_weights
 from murmura.swarm.huggingface.hub import name_of
 from murmura.swarm.huggingface.network import bare, count_parameters
 from murmura.swarm.huggingface.tokens import run_tokens
+from murmura.swarm.models.cut import Cut
 
 if TYPE_CHECKING:
     from transformers import PreTrainedConfig
@@ -66,6 +69,16 @@ def _adapters_for(config: PreTrainedConfig, rank: int) -> LoraSpec:
         lora = LoraSpec(rank=rank, alpha=2.0 * rank, targets=linear_layers(network))
         add_adapters(network, lora)  # so that what cannot have them is refused now
     return lora
+
+
+def stage_outline(spec: HuggingFaceSpec, cut: Cut) -> CausalLm:
+    """Build a pipeline stage on the meta device, without reading weights. Raises DataError."""
+    with torch.device("meta"):
+        network = bare(open_config(Path(spec.folder), tied=spec.tied))
+        stage = CausalLm(network) if cut.is_first and cut.is_last else cut_network(network, cut)
+        if spec.lora is not None:
+            add_adapters(stage.network, spec.lora)
+    return stage
 
 
 def open_tokens(

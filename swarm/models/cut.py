@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from murmura.protocols.errors import LocalProtocolError
-from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LayeredModelSpec
 
 
@@ -21,12 +20,6 @@ class Cut:
     """Holds the embedding."""
     is_last: bool
     """Holds the head and the loss."""
-
-
-def stage_cut(run: RunSpec, stage: int) -> Cut:
-    """Return one stage of a pipeline run."""
-    pipeline = pipeline_of(run)
-    return cut_for(pipeline.model, stages=pipeline.stages, stage=stage, layers=pipeline.layers)
 
 
 def even_layers(model: LayeredModelSpec, stages: int) -> tuple[int, ...]:

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from importlib.metadata import entry_points
 from typing import Final, TypeAlias, cast
 
+import torch
 from torch import nn
 
 from murmura.protocols.run.model import (
@@ -24,12 +26,14 @@ from murmura.protocols.run.model import (
 from murmura.swarm.models import byte_transformer, convnet, mlp
 from murmura.swarm.models.classifier import SampleShape
 from murmura.swarm.models.contract import BuildStage, StageModule
-from murmura.swarm.models.cut import cut_for
+from murmura.swarm.models.cut import Cut, cut_for
 
 ENTRY_POINT_GROUP: Final = "murmura.models"
 
 BuildInstalled: TypeAlias = Callable[[InstalledModelSpec, SampleShape, int], nn.Module]
 
+_OUTLINED_MIN: Final = 1 << 20
+"""Of layers x width x width. Smaller models are built faster than torch loads its meta kernels."""
 _BUILT_IN: Final[dict[str, BuildStage]] = {"byte-transformer": byte_transformer.build}
 _OF_EXTRAS: Final = {"huggingface": ("murmura.swarm.huggingface.network", "build")}
 """Kind -> module and function, imported when a run wants it."""
@@ -59,6 +63,13 @@ def build_stage(
 ) -> StageModule:
     """Build one stage with its initial weights. Raises UnknownModelError, and DataError where its files cannot be used."""
     return _builder(spec.kind)(spec, cut_for(spec, stages=stages, stage=stage, layers=layers), seed)
+
+
+def build_outline(spec: LayeredModelSpec, cut: Cut) -> StageModule:
+    """Build a stage for the names and shapes of its parameters. A large built-in one takes no memory."""
+    is_large = spec.kind in _BUILT_IN and spec.layers * spec.width**2 >= _OUTLINED_MIN
+    with torch.device("meta") if is_large else nullcontext():
+        return _builder(spec.kind)(spec, cut, 0)
 
 
 def _builder(kind: str) -> BuildStage:

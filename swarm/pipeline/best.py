@@ -36,7 +36,8 @@ def retain_stage(store: BestStore, hosted: HostedStage, record: Record) -> None:
     """Keep the stage's parameters if the record shows them to be the best. On the compute thread."""
     validation = validation_of(record)
     if validation is not None and validation.step == hosted.version:
-        store.retain(BestPart(part_name(hosted.stage), validation), hosted.parameters)
+        part = BestPart(part_name(hosted.stage), validation)
+        store.retain_vector(part, hosted.flat, hosted.layout.views)
 
 
 def wire_name(part: BestPart) -> str:

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 
 import trio
+from torch import Tensor
 
 from murmura.protocols.pipeline.events import Event, ReduceFailed, ReduceFinished, StartReduce
 from murmura.protocols.pipeline.view import Record
@@ -62,19 +63,27 @@ class Committing:
         self._reduced.clear()
         self._state.apply(record, reduced)
 
+    async def _contribution(self, asked: StartReduce) -> tuple[Tensor, float]:
+        """Return our gradient on the CPU, and our sum of losses."""
+        if not self._reduction.contributes(asked):
+            return await self._state.zero_gradient(), 0.0
+        host = await self._state.built()
+        gradient = host.stage.gradient()
+        if not gradient.is_cpu:
+            gradient = await self._compute.run_own(gradient.cpu)
+        return gradient, host.loss_sum()
+
     async def _reduce(self, asked: StartReduce, scope: trio.CancelScope) -> None:
         with scope:
-            host = await self._state.built()
+            gradient, loss_sum = await self._contribution(asked)
             try:
-                gradient = host.stage.gradient()
-                if gradient.device.type != "cpu":
-                    gradient = await self._compute.run_own(gradient.cpu)
                 reduced = await self._reduction.reduce(asked, gradient)
             except ReductionFailedError as failure:
                 log.warning("reduction failed: step=%d reason=%s", asked.step, failure)
                 now_s = trio.current_time()
                 self._feed(ReduceFailed(now_s, asked.index, asked.ballot, failure.peer))
                 return
+            reduced = await self._state.stored(reduced)
             state_hash = await self._state.offered_root(asked.step - 1)
             # The compute threads finish what they began: a reduction that was stopped may get this far.
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -87,7 +96,7 @@ class Committing:
                     asked.ballot,
                     reduced.gradient_hash,
                     reduced.squared_norm,
-                    host.loss_sum(),
+                    loss_sum,
                     state_hash,
                 )
             )

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trio
 from torch import Tensor
@@ -14,22 +13,19 @@ from torch import Tensor
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
+from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.pipeline.best import wire_name
-from murmura.swarm.pipeline.hosted_stage import HostedStage
-from murmura.swarm.pipeline.parts import part_name, stage_specs
+from murmura.swarm.pipeline.gathering import Gathering
+from murmura.swarm.pipeline.parts import parameter_specs, part_name
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.best_files import BestPart
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 from murmura.swarm.state.export import check_stages
-from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.stored_model import StoredModel, parameters_of
+from murmura.swarm.state.stored_model import StoredModel
 from murmura.swarm.state.transfer import Fetch, FetchError
-
-_TRIES: Final = 20
-"""Stages commit within milliseconds of each other, so a second look usually finds them all at one step."""
 
 
 async def export_run(
@@ -40,17 +36,8 @@ async def export_run(
     Args:
       merge: write the whole model also where adapters are trained.
     """
-    problem = "no stage has a member"
-    for _ in range(_TRIES):
-        try:
-            step, gathered = await _gather(peer, resources)
-        except FetchError as error:
-            problem = str(error)
-            await trio.sleep(0.25)
-            continue
-        write = partial(_write, path, peer.run_spec, merge=merge, dtype=dtype)
-        return await resources.codec.run_own(write, StoredModel(step, gathered))
-    raise FetchError(f"the model could not be gathered: {problem}")
+    model = await Gathering(peer, resources, _spool_folder(path)).run()
+    return await _write(path, peer.run_spec, model, merge=merge, dtype=dtype)
 
 
 async def export_best(
@@ -70,23 +57,33 @@ async def export_best(
         return await export_run(peer, resources, path, merge=merge, dtype=dtype) | about
     parameters: dict[str, Tensor] = {}
     for stage in range(pipeline.stages):
-        parameters |= await _best_stage(peer, resources, store, stage, best)
-    write = partial(_write, path, peer.run_spec, merge=merge, dtype=dtype)
-    return await resources.codec.run_own(write, StoredModel(best.step, parameters, about))
+        parameters |= await _best_stage(peer, resources, store, stage, best, _spool_folder(path))
+    model = StoredModel(best.step, SpooledTensors(parameters), about)
+    return await _write(path, peer.run_spec, model, merge=merge, dtype=dtype)
 
 
 async def _best_stage(
-    peer: PipelinePeer, resources: Resources, store: BestStore, stage: int, best: Validation
+    peer: PipelinePeer,
+    resources: Resources,
+    store: BestStore,
+    stage: int,
+    best: Validation,
+    folder: Path,
 ) -> Mapping[str, Tensor]:
     part = BestPart(part_name(stage), best)
     with suppress(CheckpointRefusedError):
         return await trio.to_thread.run_sync(store.load, part)
-    specs = await resources.compute.run_own(
-        lambda: expected_specs(HostedStage(peer.run_spec, stage).parameters())
-    )
+    specs = await resources.compute.run_own(parameter_specs, peer.run_spec, stage)
     # A member that has since moved to another stage may be the only one that retains this one.
     members = sorted(peer.ledger.view.members, key=lambda member: member.stage != stage)
-    fetch = Fetch(resources.caller, resources.codec, specs, part=wire_name(part), version=best.step)
+    fetch = Fetch(
+        resources.caller,
+        resources.codec,
+        specs,
+        part=wire_name(part),
+        version=best.step,
+        folder=folder,
+    )
     try:
         return (await fetch.run([m.peer for m in members if m.peer != peer.me])).tensors
     except FetchError as error:
@@ -96,36 +93,20 @@ async def _best_stage(
         ) from error
 
 
-def _write(
+def _spool_folder(path: Path) -> Path:
+    """Return a directory on the export's own disk, which was chosen to hold a whole model."""
+    return next(folder for folder in (path, *path.absolute().parents) if folder.is_dir())
+
+
+async def _write(
     path: Path, run: RunSpec, model: StoredModel, *, merge: bool, dtype: str
 ) -> dict[str, Any]:
-    check_stages(run, model.parameters)
-    about = describe(run, model.step) | dict(model.about)
-    size_bytes = save_model(path, run, model.parameters, about, merge=merge, dtype=dtype)
+    """Write on a separate thread: it can take minutes, and training needs the node's own."""
+
+    def write() -> int:
+        check_stages(run, model.parameters)
+        about = describe(run, model.step) | dict(model.about)
+        return save_model(path, run, model.parameters, about, merge=merge, dtype=dtype)
+
+    size_bytes = await trio.to_thread.run_sync(write, abandon_on_cancel=True)
     return {"path": str(path), "step": model.step, **model.about, "bytes": size_bytes}
-
-
-async def _gather(peer: PipelinePeer, resources: Resources) -> tuple[int, dict[str, Tensor]]:
-    """Return (step, parameters of all stages). Raises FetchError when stages are at different steps."""
-    parameters: dict[str, Tensor] = {}
-    record = peer.ledger.record
-    step = record.step if record is not None else 0
-    for stage in range(pipeline_of(peer.run_spec).stages):
-        parameters |= parameters_of(await _stage_tensors(peer, resources, stage, step))
-    return step, parameters
-
-
-async def _stage_tensors(
-    peer: PipelinePeer, resources: Resources, stage: int, step: int
-) -> dict[str, Tensor]:
-    compute = resources.compute
-    hosted = peer.state.complete
-    if hosted is not None and hosted.stage == stage:
-        tensors: dict[str, Tensor] = await compute.run_own(hosted.snapshot)
-        if int(tensors["step"]) == step:
-            return tensors
-        raise FetchError("this node's stage went on to the next step")
-    specs = await compute.run_own(lambda: stage_specs(HostedStage(peer.run_spec, stage)))
-    donors = [member.peer for member in peer.ledger.view.replicas(stage) if member.peer != peer.me]
-    fetch = Fetch(resources.caller, resources.codec, specs, part=part_name(stage), version=step)
-    return dict((await fetch.run(donors)).tensors)

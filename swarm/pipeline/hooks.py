@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from murmura.protocols.pipeline.view import Record
+from murmura.swarm.models.cut import Cut
 from murmura.swarm.state.part import Part
 
 if TYPE_CHECKING:
@@ -42,3 +43,5 @@ class PeerHooks:
     """Called on the compute thread, just before the record's step changes the parameters."""
     best_part: Callable[[str], Part | None] = lambda name: None
     """Returns a retained stage of the best model, by its name in the `state` service."""
+    fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
+    """Waits until a stage's pretrained weights are on disk; None if all are."""

@@ -10,17 +10,21 @@ Letters: m microbatches in one call, B = m * sequences, T tokens, C = width, n p
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+import logging
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
 
 import torch
 from torch import Tensor
+from torch.utils.checkpoint import checkpoint
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import LOSS_MAX
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import find_device, precision, room_for_more
+from murmura.swarm.hosting.device import find_device, precision, release_cache, room_for_more
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import HostedModule
@@ -30,6 +34,10 @@ from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.registry import build_stage
 from murmura.swarm.pipeline.kept import KeptForwards
 from murmura.swarm.pipeline.shapes import microbatches_of
+
+log = logging.getLogger(__name__)
+
+Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,10 +54,14 @@ def open_stage(run: RunSpec, stage: int, device: str, room_bytes: int = 0) -> Ho
     """Build a stage on the device that the volunteer wants. Raises DeviceError.
 
     Args:
-      room_bytes: for activations that are kept; a GPU has its own.
+      room_bytes: host memory for activations; a GPU has its own. Half is for the running call, half for kept forwards.
     """
     found = find_device(device)
-    return HostedStage(run, stage, found, room_bytes=room_for_more(found, room_bytes))
+    hosted = HostedStage(run, stage, found)
+    if found != "cpu":  # half of what the accumulator and one call's gradient leave
+        room_bytes = max(0, room_for_more(found, room_bytes) - hosted.flat.nbytes)
+    hosted.kept.room_bytes = hosted.module.activation_budget = room_bytes // 2
+    return hosted
 
 
 class HostedStage(HostedModule):
@@ -68,6 +80,8 @@ class HostedStage(HostedModule):
         self.stage = stage
         self.is_first = stage == 0
         pipeline = pipeline_of(run)
+        self._rows_max: int | None = None
+        """Sequences computed at once, after a microbatch has run out of memory."""
         self.is_last = stage == pipeline.stages - 1
         module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
@@ -75,6 +89,33 @@ class HostedStage(HostedModule):
     @property
     def parameter_count(self) -> int:
         return self.layout.elements
+
+    def retrying(self, call: Callable[[], Result]) -> Result:
+        """Repeat a call that ran out of memory, with less of it. Raises torch.OutOfMemoryError."""
+        counted = self.counted
+        while True:
+            try:
+                return call()
+            except torch.OutOfMemoryError:
+                if self.counted != counted or not self._use_less():
+                    raise
+            release_cache(self.device)
+
+    def _use_less(self) -> bool:
+        """Keep fewer forwards, then none, then compute fewer sequences at once, then recompute layers."""
+        if self.kept.room_bytes:
+            self.kept.room_bytes = self.kept.used_bytes // 2
+            self.kept.clear()
+            log.warning("out of memory, keeping less: bytes=%d", self.kept.room_bytes)
+        elif (rows := self._rows_max or pipeline_of(self.run).sequences) > 1:
+            self._rows_max = rows // 2
+            log.warning("out of memory: samples_at_once=%d device=%s", rows // 2, self.device)
+        elif self.module.activation_budget != 0:
+            self.module.activation_budget = 0
+            log.warning("out of memory, recomputing activations: device=%s", self.device)
+        else:
+            return False
+        return True
 
     # --- calls of trainers -------------------------------------------------------------------------------------
 
@@ -129,16 +170,23 @@ class HostedStage(HostedModule):
         require_finite(losses)
         return tuple(losses.tolist())
 
+    def _in_parts(self, compute: Callable[..., Tensor], *inputs: Tensor) -> Tensor:
+        """Each part is recomputed for the one backward pass, so counting stays all or nothing."""
+        if self._rows_max is None:
+            return compute(*inputs)
+        parts = zip(*(torch.split(each, self._rows_max) for each in inputs), strict=True)
+        recomputed = partial(checkpoint, compute, use_reentrant=False, preserve_rng_state=False)
+        return torch.cat([recomputed(*part) for part in parts])
+
     def _activations(self, x: Tensor) -> Tensor:
         with precision(self.device):
-            y: Tensor = self.module(x)
+            y = self._in_parts(self.module, x)
         return y.to(self.flat.dtype)
 
     def _losses(self, x: Tensor, targets: Tensor) -> Tensor:
         with precision(self.device):
-            per_sequence = sequence_losses(
-                self.run, self.module, x, targets.to(self.device)
-            )  # (B,)
+            compute = partial(sequence_losses, self.run, self.module)
+            per_sequence = self._in_parts(compute, x, targets.to(self.device))  # (B,)
         losses = per_sequence.view(self._microbatches(x), -1).mean(dim=1)  # (m,)
         largest = float(losses.detach().abs().max())
         if (
@@ -184,4 +232,4 @@ class HostedStage(HostedModule):
             raise LocalProtocolError(f"step {step} cannot follow version {self.version}")
         pipeline = pipeline_of(self.run)
         rate = learning_rate(pipeline.optimizer, step=step, steps=pipeline.steps)
-        self.apply(mean_gradient * clip_scale, rate=rate)
+        self.apply(mean_gradient if clip_scale == 1.0 else mean_gradient * clip_scale, rate=rate)

@@ -28,25 +28,26 @@ class KeptForwards:
         self.room_bytes = room_bytes
         self.used_bytes = 0
         self._forwards: dict[Hashable, _Forward] = {}
-        self._token_bytes = 0.0
-        """Memory per token; known after the first forward."""
+        self._sizes: dict[int, int] = {}
+        """Tokens -> measured bytes. Not proportional, because long inputs may be recomputed."""
 
     def has_room(self, x: Tensor) -> bool:
-        """Tell whether what a forward of `x` leaves behind fits."""
-        return self.used_bytes + self._token_bytes * _tokens(x) <= self.room_bytes
+        """Tell whether what a forward of `x` leaves behind fits, as far as that is known."""
+        return self.used_bytes + self._sizes.get(_tokens(x), 1) <= self.room_bytes
 
     def add(self, key: Hashable, x: Tensor, compute: Callable[[Tensor], Tensor]) -> Tensor:
-        """Return what `compute` makes of `x`, and keep its graph."""
-        if self._token_bytes:
+        """Return what `compute` makes of `x`, and keep its graph if it fits."""
+        self._drop(key)
+        if _tokens(x) in self._sizes:
             y = compute(x)
         else:
             measured = _Measured()
             with measured:
                 y = compute(x)
-            self._token_bytes = measured.size_bytes / _tokens(x)
-        self._drop(key)
-        forward = self._forwards[key] = _Forward(x, y, int(self._token_bytes * _tokens(x)))
-        self.used_bytes += forward.size_bytes
+            self._sizes[_tokens(x)] = measured.size_bytes + y.nbytes
+        if self.has_room(x):
+            forward = self._forwards[key] = _Forward(x, y, self._sizes[_tokens(x)])
+            self.used_bytes += forward.size_bytes
         return y
 
     def take(self, key: Hashable, x: Tensor) -> tuple[Tensor, Tensor] | None:
@@ -84,6 +85,8 @@ class _Measured(torch.autograd.graph.saved_tensors_hooks):
         return sum(self._sizes.values())
 
     def _seen(self, tensor: Tensor) -> Tensor:
-        if not isinstance(tensor, torch.nn.Parameter) and tensor._base is None:
-            self._sizes[tensor.data_ptr()] = tensor.nbytes
-        return tensor
+        owner = tensor if tensor._base is None else tensor._base
+        if type(owner) is Tensor:  # parameters and frozen weights are subclasses
+            storage = owner.untyped_storage()
+            self._sizes[storage.data_ptr()] = storage.nbytes()
+        return tensor.detach()  # a saved output would otherwise keep its own graph alive

@@ -43,6 +43,7 @@ from murmura.swarm.pipeline.services import (
     open_peer,
     wire_of,
 )
+from murmura.swarm.pipeline.sizing import checkpoint_bytes, placement_of
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState
@@ -73,6 +74,7 @@ class PipelineMode:
         self._context = context
         self._run = context.run
         self._spec = pipeline_of(context.run)
+        self._cadence_bytes = checkpoint_bytes(context.run)
         self._peer: PipelinePeer | None = None
         self._resources: Resources | None = None
         self._presence = Presence(
@@ -127,11 +129,16 @@ class PipelineMode:
         # Who has been in the run before does not begin it anew: it goes on from its disk, or joins.
         has_checkpoint = restart is not None and restart.found.disk.claims
         founder = not has_checkpoint and await context.founding()
+        stage, fits = placement_of(
+            self._run, node_options.stage, context.fitting_stages, context.rng
+        )
         options = PeerOptions(
             founder=founder and not self._begun,  # a restarted service joins the run that it began
             observer=not node_options.host,
             restart=restart,
-            stage=node_options.stage,
+            stage=stage,
+            fits=fits,
+            folder=context.folder,
             initial=self._initial_state(resources),
             given_up=self._given_up,
         )
@@ -352,6 +359,7 @@ class PipelineMode:
             left=self._left.set,
             refuses_work=self._context.refuses_work,
             stepped=self._stepped,
+            fetch_weights=self._context.fetch_weights,
             on_disk=self._on_disk,
             before_step=functools.partial(retain_stage, self._context.keeper.best),
             best_part=functools.partial(served_part, self._context.keeper.best),
@@ -411,7 +419,7 @@ class PipelineMode:
 
     async def _stepped(self, part: Part) -> None:
         if self._resources is not None:
-            part = dataclasses.replace(part, facts=self._facts)
+            part = dataclasses.replace(part, facts=self._facts, cadence_bytes=self._cadence_bytes)
             last = part.version >= self._spec.steps  # no later one will make up for it
             await self._context.keeper.offer(part, self._resources.compute, last=last)
 

@@ -14,6 +14,7 @@ import logging
 import math
 import random
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any, Final, TypeAlias, assert_never
 
 import trio
@@ -21,6 +22,7 @@ import trio
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import ClaimCall, SettleCall, stage_call_untrusted
 from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
@@ -51,6 +53,7 @@ from murmura.protocols.pipeline.messages import (
     decode_message_untrusted,
     encode_message,
 )
+from murmura.protocols.pipeline.progress import reduce_bytes_max, transfer_s, work_s_max
 from murmura.protocols.pipeline.restart_messages import (
     GoBack,
     Offer,
@@ -99,18 +102,22 @@ from murmura.swarm.pipeline.handing import Handing, room_for_parcels
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.merging import HistoryEndsError, Merging
+from murmura.swarm.pipeline.pinned import PINNED_PREFIX
+from murmura.swarm.pipeline.progress import ProgressService
 from murmura.swarm.pipeline.reduction import Reduction
 from murmura.swarm.pipeline.restarting import Restarting, RestartOptions
 from murmura.swarm.pipeline.rollback import Rollback
 from murmura.swarm.pipeline.second_opinion import SecondOpinion
 from murmura.swarm.pipeline.stage_host import HostCounters, StageHost
 from murmura.swarm.pipeline.stage_state import StageState, StateOwner
+from murmura.swarm.pipeline.tally_host import TallyHost
 from murmura.swarm.pipeline.trainer_shell import TrainerShell
 from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.transfer import Snapshots
 
 log = logging.getLogger(__name__)
 
+_LEASE_S: Final = 60.0
 _MUTED_S: Final = 0.5
 _SAY_STEPS_S: Final = 10.0
 """Records that change no members are told so often; all of them at debug."""
@@ -133,6 +140,9 @@ def ledger_settings(run: RunSpec) -> LedgerSettings:
         evaluation_microbatches=pipeline.evaluation_microbatches,
         silence_s=run.deadlines.floor_s,
         reduce_s=run.deadlines.ceiling_s,
+        reduce_bytes_max=reduce_bytes_max(run),
+        work_s_max=work_s_max(run),
+        lease_s=max(_LEASE_S, transfer_s(run)),
         rebalance_s=pipeline.rebalance_s,
     )
 
@@ -147,6 +157,7 @@ class PipelinePeer:
       in_flight: microbatches our trainer works on at once.
       initial: of a run that goes on from the checkpoint of another.
       given_up: whose history we have been in before, which ended: we join the other one.
+      fits, folder: see `PeerOptions`.
       sign: with our identity: the leases that we deal as the leader.
     """
 
@@ -170,6 +181,8 @@ class PipelinePeer:
         restart: RestartOptions | None = None,
         initial: InitialState | None = None,
         given_up: HistoryEndsError | None = None,
+        fits: tuple[int, ...] = (),
+        folder: Path | None = None,
     ) -> None:
         self.run_spec = run
         self.me = me
@@ -184,7 +197,8 @@ class PipelinePeer:
         """Takes what is to be published; whoever listens to the topic sets it."""
         self._founder = founder
         self._observer = observer
-        self._wanted_stage = stage
+        self._wanted_stage = fits[0] if founder and fits and stage is None else stage
+        self._fits = fits
         self._caller = caller
         self._guard = guard
         self._compute = compute
@@ -239,8 +253,9 @@ class PipelinePeer:
             hooks=hooks,
             rng=random.Random(rng.getrandbits(64)),
             initial=initial.tensors if initial is not None else None,
+            folder=folder,
         )
-        self._best_snapshots = Snapshots(hooks.best_part, codec, codec)
+        self._best_snapshots = Snapshots(hooks.best_part, codec, codec, folder=folder)
         self.initial = initial
         if initial is not None:
             initial.members = self._other_members
@@ -258,6 +273,13 @@ class PipelinePeer:
             is_member=lambda peer: peer in self.ledger.view,
             microbatches=pipeline_of(run).microbatches,
             wait_s=run.deadlines.ceiling_s,
+        )
+        self.progress = ProgressService(
+            caller,
+            ledger=lambda: self.ledger,
+            feed=self.feed,
+            is_stalled=lambda: compute.activity.stalled_seconds() > run.deadlines.ceiling_s,
+            reduced_bytes=lambda: self.reduction.progress_bytes,
         )
         self._committing = Committing(self.reduction, self.state, compute, feed=self.feed)
         self.trainer = Trainer(
@@ -302,8 +324,10 @@ class PipelinePeer:
         """Take part until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.state.run)
+            nursery.start_soon(self.state.pinned.run)
             nursery.start_soon(self.rollback.run)
             nursery.start_soon(self.opinion.run)
+            nursery.start_soon(self.progress.run)
             if self._founder:
                 await self._found()
             self._nursery = nursery
@@ -386,14 +410,22 @@ class PipelinePeer:
     async def answer_stage(self, incoming: Incoming) -> Answer:
         """Answer one call of the `stage` service."""
         if self.host is None:
+            call = stage_call_untrusted(incoming.message)
+            if self.ledger.member is not None and isinstance(call, SettleCall | ClaimCall):
+                tally = TallyHost(self._grants, lambda: self.ledger)
+                return tally.answer_question(incoming.peer, call)
             raise Refusal("not-here", "this node hosts no stage yet", 0.25)
+        incoming.timeout.deadline += self.settings.work_s_max
         return await self.host.answer(incoming)
 
     async def answer_state(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `state` service: for our stage, the best model or the initial checkpoint."""
+        """Answer one call of the `state` service: for our stage, an export, the best model or the initial checkpoint."""
         if self.initial is not None and self.initial.is_asked(incoming.message):
             return await self.initial.snapshots.answer(incoming)
-        if state_call_untrusted(StateCall, incoming.message).part.startswith(BEST_PREFIX):
+        part = state_call_untrusted(StateCall, incoming.message).part
+        if part.startswith(PINNED_PREFIX):
+            return await self.state.pinned.answer(incoming)
+        if part.startswith(BEST_PREFIX):
             return await self._best_snapshots.answer(incoming)
         return await self.snapshots.answer(incoming)
 
@@ -585,6 +617,7 @@ class PipelinePeer:
             founder=self._founder,
             observer=self._observer,
             stage=self._wanted_stage,
+            fits=self._fits,
             holds=holds,
             begins_with=begins_with,
             now_s=trio.current_time(),
@@ -696,6 +729,7 @@ class PipelinePeer:
             changed=lambda broken: self.feed(TallyChanged(trio.current_time(), broken)),
             refuses_work=self._refuses_work,
             text=lambda: self.shell.dataset,
+            work=self.progress.work,
         )
 
     def _refuses_work(self) -> str | None:

@@ -4,14 +4,19 @@ The group's members cut the vector into one part each. A member pulls its part f
 others pull the sum from it: each gradient byte crosses the network twice per member, however many there are. Pulling
 lets an answer wait until its data is there, and nothing arrives that was not asked for.
 
+Parts travel in chunks, each with its own deadline. A slow link therefore finishes, and a stalled one times out.
+
 A leader that asks again, under the same ballot or a later one, begins a new exchange; whoever waited for the old one is
 answered from the new one, or is told that the record is decided.
 """
 
 from __future__ import annotations
 
+import hashlib
+import math
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, TypeVar
 
 import torch
@@ -21,27 +26,37 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import PartCall, call_untrusted
+from murmura.protocols.pipeline.calls import ChunkCall, PartCall, call_untrusted
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.view import Ballot
 from murmura.protocols.schema import encode
-from murmura.swarm.averaging.butterfly import part_hash, part_slices, reduce_part, squared_norm
+from murmura.swarm.averaging.butterfly import part_slices, reduce_part, squared_norm
 from murmura.swarm.calls import (
+    CALL_FAILURES,
     Answer,
     Caller,
     CallError,
-    CallTimeoutError,
     Incoming,
     PeerUnreachableError,
     Refusal,
     StreamClosedError,
 )
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.tensors.wire import spec_of, tensor_untrusted, to_wire
+from murmura.swarm.tensors.wire import bytes_of, spec_of, tensor_untrusted, to_wire
 
 T = TypeVar("T")
 
 REDUCE_SERVICE: Final = "reduce"
+CHUNK_SERVICE: Final = "reduce-chunk"
+CHUNK_BYTES: Final = 1 << 20
+"""Divided among the other members, so that the bytes in flight do not grow with the group."""
+WHOLE_PART_BYTES_MAX: Final = 256 << 20
+"""Earlier releases have no `reduce-chunk`, and exchange parts up to this size in one frame."""
+_SHARES_MAX: Final = 16
+_WINDOW: Final = 4
+"""Chunks in flight per peer, to hide the round trip."""
+_BLOCK: Final = 1 << 20
+"""Elements that are hashed at a time."""
 _NOT_BEGUN_S: Final = 0.1
 """After this long a member that did not know the reduction yet is asked again."""
 
@@ -64,6 +79,7 @@ class ReducedGradient:
     """(n,) over the step's microbatches."""
     gradient_hash: bytes
     squared_norm: float
+    on_disk: bool = False
 
 
 @dataclass(slots=True)
@@ -72,8 +88,26 @@ class _Exchange:
 
     asked: StartReduce
     gradient: Tensor
-    summed: Tensor | None = None
-    """Our part, once it is summed."""
+    parts: tuple[slice, ...]
+    summed: Tensor
+    """Our part of the sum; valid below `ready`."""
+    ready: int = 0
+    ahead: dict[int, int] = field(default_factory=dict)
+    """Start -> end of the chunks that were summed out of order."""
+    whole: dict[tuple[PeerID, bool], Tensor] = field(default_factory=dict)
+    """(peer, summed) -> the part from an earlier release."""
+
+    def chunks(self, part: int) -> list[slice]:
+        """Cut a part; positions are relative to it. An empty part is one chunk."""
+        size = self.gradient[self.parts[part]].numel()
+        shares = min(max(1, len(self.parts) - 1), _SHARES_MAX)
+        step = CHUNK_BYTES // shares // self.gradient.element_size()
+        return [slice(start, min(start + step, size)) for start in range(0, max(size, 1), step)]
+
+    def note_summed(self, chunk: slice) -> None:
+        self.ahead[chunk.start] = chunk.stop
+        while self.ready in self.ahead:
+            self.ready = self.ahead.pop(self.ready)
 
 
 class Reduction:
@@ -81,7 +115,7 @@ class Reduction:
 
     Args:
       is_member: who may wait for us; a stranger is told to come back, which costs us nothing.
-      wait_s: how long one peer may take for one part.
+      wait_s: how long one peer may take for one chunk.
     """
 
     def __init__(
@@ -104,11 +138,17 @@ class Reduction:
         self._decided = -1
         self._changed = trio.Event()
         self.bytes_received = 0
+        self.progress_bytes = 0
+        """Received or hashed for the next record."""
+
+    def contributes(self, asked: StartReduce) -> bool:
+        return self._me in asked.contributors
 
     def decided(self, index: int) -> None:
         """The record of this index is known: whatever was exchanged for it is over, and its gradient may change."""
         self._decided = max(self._decided, index)
         self._exchange = None
+        self.progress_bytes = 0
         self._wake()
 
     async def reduce(self, asked: StartReduce, gradient: Tensor) -> ReducedGradient:
@@ -119,73 +159,106 @@ class Reduction:
         Raises:
           ReductionFailedError: names the peer that could not deliver.
         """
-        self._exchange = exchange = _Exchange(asked, gradient)
-        self._wake()
-        slices = part_slices(gradient.numel(), len(asked.group))
+        parts = part_slices(gradient.numel(), len(asked.group))
         mine = asked.group.index(self._me)
-        exchange.summed = await self._sum_my_part(exchange, mine, slices[mine])
+        own = gradient[parts[mine]]
+        is_sum = asked.contributors == (self._me,)
+        summed = own if is_sum else own.new_empty(own.shape)
+        self._exchange = exchange = _Exchange(asked, gradient, parts, summed)
+        exchange.ready = own.numel() if is_sum else 0
         self._wake()
-        parts: list[Tensor] = [exchange.summed] * len(asked.group)
+        if not is_sum:
+            await _windowed(partial(self._sum_chunk, exchange, mine), exchange.chunks(mine))
+        mean = gradient.new_empty(gradient.shape)
 
-        async def pull(part: int) -> None:
-            expected = gradient[slices[part]]
-            parts[part] = await self._pull(asked, asked.group[part], part, expected, summed=True)
+        async def pull_chunk(part: int, chunk: slice) -> None:
+            total = await self._pull(exchange, asked.group[part], part, chunk, summed=True)
+            await self._codec.run_own(self._divide, total, mean[parts[part]][chunk])
 
-        await _together(pull, [part for part in range(len(asked.group)) if part != mine])
-        mean = torch.empty_like(gradient)
-        digest, norm = await self._codec.run_own(self._finish, mean, slices, parts)
-        return ReducedGradient(asked.index, asked.ballot, mean, digest, norm)
+        async def pull_part(part: int) -> None:
+            await _windowed(partial(pull_chunk, part), exchange.chunks(part))
+
+        await _together(pull_part, [part for part in range(len(parts)) if part != mine])
+        await self._codec.run_own(self._divide, summed, mean[parts[mine]])
+        return ReducedGradient(asked.index, asked.ballot, mean, *await self._hash_and_norm(mean))
 
     def _wake(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def _sum_my_part(self, exchange: _Exchange, mine: int, span: slice) -> Tensor:
-        asked = exchange.asked
-        own = exchange.gradient[span]
-        contributions: dict[PeerID, Tensor] = {self._me: own}
+    async def _sum_chunk(self, exchange: _Exchange, mine: int, chunk: slice) -> None:
+        contributors = exchange.asked.contributors
+        contributions = {self._me: exchange.gradient[exchange.parts[mine]][chunk]}
 
         async def pull(peer: PeerID) -> None:
-            contributions[peer] = await self._pull(asked, peer, mine, own, summed=False)
+            contributions[peer] = await self._pull(exchange, peer, mine, chunk, summed=False)
 
-        await _together(pull, [peer for peer in asked.contributors if peer != self._me])
-        ordered = [contributions[peer] for peer in asked.contributors]
-        return await self._codec.run_own(reduce_part, ordered)
+        await _together(pull, [peer for peer in contributors if peer != self._me])
+        ordered = [contributions[peer] for peer in contributors]
+        await self._codec.run_own(lambda: exchange.summed[chunk].copy_(reduce_part(ordered)))
+        exchange.note_summed(chunk)
+        self._wake()
 
-    def _finish(
-        self, mean: Tensor, slices: tuple[slice, ...], parts: list[Tensor]
-    ) -> tuple[bytes, float]:
-        for span, part in zip(slices, parts, strict=True):
-            torch.div(part, self._microbatches, out=mean[span])
-        return part_hash(mean), squared_norm(mean)
+    def _divide(self, total: Tensor, mean: Tensor) -> None:
+        torch.div(total, self._microbatches, out=mean)
+
+    async def _hash_and_norm(self, mean: Tensor) -> tuple[bytes, float]:
+        digest, squares = hashlib.sha256(), []
+
+        def add(block: Tensor) -> None:
+            digest.update(bytes_of(block))
+            squares.append(squared_norm(block))
+
+        for block in mean.split(_BLOCK):
+            await self._codec.run_own(add, block)
+            self.progress_bytes += block.nbytes
+        return digest.digest(), math.fsum(squares)
 
     async def _pull(
-        self, asked: StartReduce, peer: PeerID, part: int, like: Tensor, *, summed: bool
+        self, exchange: _Exchange, peer: PeerID, part: int, chunk: slice, *, summed: bool
     ) -> Tensor:
-        """Get one part from one peer, asking again while it has not begun. Raises ReductionFailedError."""
-        call = PartCall(index=asked.index, ballot=asked.ballot, part=part, summed=summed)
-        deadline_s = trio.current_time() + self._wait_s
+        """Get one chunk from one peer. Raises ReductionFailedError."""
+        if (peer, summed) in exchange.whole:
+            return exchange.whole[peer, summed][chunk]
+        asked, like = exchange.asked, exchange.gradient[exchange.parts[part]]
+        count = chunk.stop - chunk.start
         try:
-            answer = await self._ask(peer, call, deadline_s)
-            with self._caller.guard.blaming(peer):
-                if len(answer.tensors) != 1:
-                    raise RemoteProtocolError("a part is one tensor", peer)
-                expected: TensorSpec = spec_of(like)
-                received = answer.tensors[0]
-                self.bytes_received += received.data.nbytes
-                return await self._codec.run_own(tensor_untrusted, received, expected, "the part")
-        except (
-            CallError, CallTimeoutError, PeerUnreachableError, RemoteProtocolError, StreamClosedError,
-        ) as error:  # fmt: skip
+            if count < like.numel():
+                call = ChunkCall(
+                    index=asked.index, ballot=asked.ballot, part=part, summed=summed,
+                    start=chunk.start, count=count,
+                )  # fmt: skip
+                try:
+                    return await self._receive(peer, CHUNK_SERVICE, call, spec_of(like[chunk]))
+                except (PeerUnreachableError, StreamClosedError):
+                    # An earlier release fails at the first chunk.
+                    if chunk.start or like.nbytes > WHOLE_PART_BYTES_MAX:
+                        raise
+            whole = PartCall(index=asked.index, ballot=asked.ballot, part=part, summed=summed)
+            received = await self._receive(peer, REDUCE_SERVICE, whole, spec_of(like))
+        except CALL_FAILURES as error:
             raise ReductionFailedError(peer, str(error)) from error
+        exchange.whole[peer, summed] = received
+        return received[chunk]
 
-    async def _ask(self, peer: PeerID, call: PartCall, deadline_s: float) -> Answer:
+    async def _receive(
+        self, peer: PeerID, service: str, call: PartCall, spec: TensorSpec
+    ) -> Tensor:
+        answer = await self._ask(peer, service, call)
+        with self._caller.guard.blaming(peer):
+            if len(answer.tensors) != 1:
+                raise RemoteProtocolError("a part is one tensor", peer)
+            self.bytes_received += spec.byte_count
+            self.progress_bytes += spec.byte_count
+            return await self._codec.run_own(tensor_untrusted, answer.tensors[0], spec, "the part")
+
+    async def _ask(self, peer: PeerID, service: str, call: PartCall) -> Answer:
+        """Ask again while the peer has not begun."""
+        deadline_s = trio.current_time() + self._wait_s
         while True:
             left_s = max(0.0, deadline_s - trio.current_time())
             try:
-                return await self._caller.call(
-                    peer, REDUCE_SERVICE, encode(call), deadline_s=left_s
-                )
+                return await self._caller.call(peer, service, encode(call), deadline_s=left_s)
             except CallError as error:
                 if error.code != "busy" or left_s <= _NOT_BEGUN_S:
                     raise
@@ -195,7 +268,13 @@ class Reduction:
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call of the `reduce` service, once its data is there."""
-        call = call_untrusted(PartCall, incoming.message)
+        return await self._answer(incoming, call_untrusted(PartCall, incoming.message))
+
+    async def answer_chunk(self, incoming: Incoming) -> Answer:
+        """Answer one call of the `reduce-chunk` service, once its data is there."""
+        return await self._answer(incoming, call_untrusted(ChunkCall, incoming.message))
+
+    async def _answer(self, incoming: Incoming, call: PartCall) -> Answer:
         if not self._is_member(incoming.peer):
             raise Refusal("busy", "not a member, as far as this node knows", _NOT_BEGUN_S)
         with trio.move_on_after(self._wait_s):
@@ -220,13 +299,30 @@ class Reduction:
             return None
         if peer not in asked.group or call.part >= len(asked.group):
             raise Refusal("bad-request", "not in this group, or no such part")
-        if call.summed:
-            if asked.group[call.part] != self._me:
-                raise Refusal("bad-request", f"part {call.part} is not this member's")
-            return exchange.summed
-        return exchange.gradient[
-            part_slices(exchange.gradient.numel(), len(asked.group))[call.part]
-        ]
+        part = exchange.gradient[exchange.parts[call.part]]
+        start, count = (call.start, call.count) if isinstance(call, ChunkCall) else (0, len(part))
+        stop = start + count
+        if stop > len(part) or count * part.element_size() > WHOLE_PART_BYTES_MAX:
+            raise Refusal("bad-request", "outside the part, or too large for one frame")
+        if not call.summed and not self.contributes(asked):
+            raise Refusal("bad-request", "this member has no gradient to contribute")
+        if not call.summed:
+            return part[start:stop]
+        if asked.group[call.part] != self._me:
+            raise Refusal("bad-request", f"part {call.part} is not this member's")
+        return exchange.summed[start:stop] if stop <= exchange.ready else None
+
+
+async def _windowed(job: Callable[[slice], Awaitable[None]], chunks: Sequence[slice]) -> None:
+    """Do the job for the first chunk, which shows what the peers support, then for several at a time."""
+    remaining = iter(chunks)
+    await job(next(remaining))
+
+    async def work(_: int) -> None:
+        for chunk in remaining:
+            await job(chunk)
+
+    await _together(work, range(min(_WINDOW, len(chunks) - 1)))
 
 
 async def _together(job: Callable[[T], Awaitable[None]], items: Sequence[T]) -> None:

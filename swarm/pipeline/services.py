@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -15,6 +16,7 @@ from murmura.protocols.frames import DTYPE_BYTES, Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import STAGE_SERVICE
 from murmura.protocols.pipeline.messages import LEDGER_SERVICE
+from murmura.protocols.pipeline.progress import PROGRESS_SERVICE
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.ports import Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
@@ -25,7 +27,7 @@ from murmura.swarm.pipeline.announcing import Announcements
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.merging import RESTART_SERVICE, HistoryEndsError
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.reduction import REDUCE_SERVICE
+from murmura.swarm.pipeline.reduction import CHUNK_SERVICE, REDUCE_SERVICE, WHOLE_PART_BYTES_MAX
 from murmura.swarm.pipeline.restarting import RestartOptions
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState
@@ -55,6 +57,10 @@ class PeerOptions:
     """The history of the run that this node was in before, which ended."""
     in_flight: int = 4
     """Microbatches our trainer works on at once."""
+    fits: tuple[int, ...] = ()
+    """The stages that this node can hold, the preferred one first; empty for any."""
+    folder: Path | None = None
+    """For large temporary files; with None they stay in memory."""
 
 
 @asynccontextmanager
@@ -90,6 +96,8 @@ async def open_peer(
             restart=options.restart,
             initial=options.initial,
             given_up=options.given_up,
+            fits=options.fits,
+            folder=options.folder,
         )
         guard.counts_on = peer.counts_on
         try:
@@ -103,7 +111,7 @@ async def open_peer(
 
 
 def wire_of(peer: PipelinePeer) -> Mapping[str, Endpoint]:
-    """Return the services `ledger`, `restart`, `stage`, `reduce`, `state` and `start`, answered by this peer.
+    """Return the services that this peer answers.
 
     What a peer may send is bounded: tensors come with work only, long headers are records, from who decides them.
     """
@@ -122,6 +130,8 @@ def wire_of(peer: PipelinePeer) -> Mapping[str, Endpoint]:
         RESTART_SERVICE: Endpoint(peer.answer_restart, of_ledger),
         STAGE_SERVICE: Endpoint(peer.answer_stage, lambda sender: work),
         REDUCE_SERVICE: Endpoint(peer.reduction.answer, short),
+        CHUNK_SERVICE: Endpoint(peer.reduction.answer_chunk, short),
+        PROGRESS_SERVICE: Endpoint(peer.progress.answer, short),
         STATE_SERVICE: Endpoint(peer.answer_state, short),
         START_SERVICE: Endpoint(peer.answer_start, short),
     }
@@ -138,6 +148,6 @@ def limits_of(run: RunSpec) -> Limits:
     activation = pipeline.sequences * model.context * model.width * DTYPE_BYTES[model.dtype]
     return Limits(
         header_bytes_max=4 * 1024 * 1024,
-        body_bytes_max=max(2 * activation + (1 << 20), 256 * 1024 * 1024),
+        body_bytes_max=max(2 * activation + (1 << 20), WHOLE_PART_BYTES_MAX),
         tensors_max=4,
     )

@@ -12,9 +12,16 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.swarm.models.cut import Cut, cut_for
 
 BLOCK: Final = 64
 """Numbers that share one scale in 8 bits. A few channels of a transformer are far larger than the rest, and coarsen only these."""
+
+
+def stage_cut(run: RunSpec, stage: int) -> Cut:
+    """Return one stage of a pipeline run."""
+    pipeline = pipeline_of(run)
+    return cut_for(pipeline.model, stages=pipeline.stages, stage=stage, layers=pipeline.layers)
 
 
 def input_spec(run: RunSpec, stage: int, microbatches: int, length: int = 0) -> TensorSpec:

@@ -21,23 +21,21 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import (
     ClaimCall,
-    ClaimReply,
     FetchCall,
     HandedCall,
     Made,
     SettleCall,
-    SettleReply,
     StageCall,
     WorkCall,
     WorkReply,
     stage_call_untrusted,
 )
-from murmura.protocols.pipeline.grants import Grant, Verifier
+from murmura.protocols.pipeline.grants import Verifier
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.tally import Attempt, Tally, Work
+from murmura.protocols.pipeline.tally import Attempt, Work
 from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
-from murmura.protocols.pipeline.view import MICROBATCHES_MAX, ids_of, pack_ids, unpack_ids
+from murmura.protocols.pipeline.view import ids_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
@@ -47,8 +45,10 @@ from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError,
 from murmura.swarm.pipeline.boundary import Boundary
 from murmura.swarm.pipeline.handing import Gathered, Handing, Needed
 from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.progress import WorkInProgress
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec, target_spec
 from murmura.swarm.pipeline.stage_server import StageServer
+from murmura.swarm.pipeline.tally_host import TallyHost, bit_of
 
 log = logging.getLogger(__name__)
 
@@ -65,13 +65,11 @@ class HostCounters:
     counted: int = 0
 
 
-class StageHost:
+class StageHost(TallyHost):
     """One hosted stage and its calls.
 
     Args:
       handing: what neighbours get from each other.
-      grants: checks what trainers show.
-      ledger: whose tally counts; read anew at each call, since an expelled node gets another one.
       changed: called when the tally has grown; True when the gradient has become unusable.
       refuses_work: why no work is taken just now, or None.
       text: the run's, where this node has it.
@@ -91,7 +89,9 @@ class StageHost:
         changed: Callable[[bool], None],
         refuses_work: Callable[[], str | None],
         text: Callable[[], Sampler | None],
+        work: WorkInProgress | None = None,
     ) -> None:
+        super().__init__(grants, ledger)
         self.run = run
         self.stage = stage
         self.loaded = False
@@ -103,13 +103,10 @@ class StageHost:
         self._codec = codec
         self._boundary = Boundary(run, codec)
         self._handing = handing
-        self._grants = grants
-        self._ledger = ledger
         self._changed = changed
         self._refuses_work = refuses_work
         self._text = text
-        self.trainers: set[PeerID] = set()
-        """Who has shown a lease of the present step."""
+        self._in_progress = work or WorkInProgress()
         self.diverged = ""
         """What was too large to go on with, in this step; empty while nothing is."""
         self._losses: dict[int, float] = {}
@@ -160,59 +157,30 @@ class StageHost:
     ) -> Answer:
         match call:
             case WorkCall():
-                return await self._work(peer, call, tensors, None)
+                return await self._tracked(peer, call, tensors, None)
             case HandedCall():
-                return await self._work(peer, call.work, tensors, call)
+                return await self._tracked(peer, call.work, tensors, call)
             case FetchCall():
                 self._tally_of(call.step)
                 return self._handing.give(peer, call)
-            case SettleCall():
-                tally = self._tally_of(call.step)
-                self._require_grant(peer, call.grant, call.step, _bit(call.microbatch))
-                attempt = Attempt(call.grant.generation, call.attempt)
-                settled = tally.settle(call.microbatch, attempt)
-                return Answer(encode(SettleReply(settled=settled.value, index=self._index())))
-            case ClaimCall():
-                tally = self._tally_of(call.step)
-                self._require_grant(peer, call.grant, call.step, unpack_ids(call.ids))
-                counted, pending = tally.claim(unpack_ids(call.ids), call.grant.generation)
-                reply = ClaimReply(
-                    counted=pack_ids(counted), pending=pack_ids(pending), index=self._index()
-                )
-                return Answer(encode(reply))
+            case SettleCall() | ClaimCall():
+                return self.answer_question(peer, call)
             case _:
                 assert_never(call)
 
-    def _index(self) -> int:
-        record = self._ledger().record
-        return record.index if record is not None else 0
-
-    def _tally_of(self, step: int) -> Tally:
-        tally = self._ledger().tally
-        if step != tally.step:
-            raise Refusal(
-                "step-passed" if step < tally.step else "step-ahead",
-                f"this node works on step {tally.step}, not {step}",
-            )
-        return tally
-
-    def _require_grant(self, peer: PeerID, grant: Grant | None, step: int, ids: int) -> None:
-        """Raise Refusal unless a leader has leased these microbatches of the present step to this trainer."""
-        problem = self._why_not_entitled(peer, grant, step, ids)
-        if problem is not None:
-            raise Refusal(problem.code, problem.reason, problem.retry_after_s)
-        self.trainers.add(peer)
-
-    def _why_not_entitled(
-        self, peer: PeerID, grant: Grant | None, step: int, ids: int
-    ) -> TallyRefusal | None:
-        if grant is None or grant.step != step or not self._grants.is_signed(peer, grant):
-            return TallyRefusal("bad-request", "only who holds a lease may have work counted")
-        if self._ledger().record is None:
-            return TallyRefusal("not-here", "this node knows no record yet", 0.25)
-        return self._ledger().why_not_entitled(grant, ids)
-
     # --- work ---
+
+    async def _tracked(
+        self,
+        peer: PeerID,
+        call: WorkCall,
+        tensors: tuple[WireTensor, ...],
+        handed: HandedCall | None,
+    ) -> Answer:
+        refused = self._why_not_entitled(peer, call.grant, call.step, bit_of(call.microbatch))
+        leased = refused is None and call.step == self._ledger().tally.step and self.loaded
+        with self._in_progress.tracking(peer, call, leased=leased):
+            return await self._work(peer, call, tensors, handed)
 
     async def _work(
         self,
@@ -252,7 +220,7 @@ class StageHost:
         if handed is None:
             return Gathered(tensors)
         work = handed.work
-        self._require_grant(peer, work.grant, work.step, _bit(work.microbatch))
+        self._require_grant(peer, work.grant, work.step, bit_of(work.microbatch))
         gathered = await self._handing.gather(peer, handed, tensors)
         if self.run.has_examples:
             self._require_length(work, gathered)
@@ -302,7 +270,7 @@ class StageHost:
         if call.count and call.step == self._ledger().tally.step:
             if call.grant is None or call.grant.generation != call.generation:
                 raise Refusal("bad-request", "only who holds a lease may have work counted")
-            self._require_grant(peer, call.grant, call.step, _bit(call.microbatch))
+            self._require_grant(peer, call.grant, call.step, bit_of(call.microbatch))
         problem = self._why_not(call)
         if problem is not None:
             self._close_attempt(peer, call)
@@ -330,7 +298,7 @@ class StageHost:
         tally = self._ledger().tally
         if not call.count or call.step != tally.step:
             return
-        bit = _bit(call.microbatch)
+        bit = bit_of(call.microbatch)
         if self._why_not_entitled(peer, call.grant, call.step, bit) is None:
             tally.settle(call.microbatch, Attempt(call.generation, call.attempt))
 
@@ -381,7 +349,7 @@ class StageHost:
         held_out = call.microbatch >= pipeline_of(self.run).microbatches
         if held_out or not self.stage.kept.room_bytes:
             return None
-        refused = self._why_not_entitled(peer, call.grant, call.step, _bit(call.microbatch))
+        refused = self._why_not_entitled(peer, call.grant, call.step, bit_of(call.microbatch))
         return (peer, call.microbatch) if refused is None else None
 
     async def _pass_forward(
@@ -457,11 +425,6 @@ class StageHost:
         if loss is not None:
             self._losses[microbatch] = loss
         self._changed(False)
-
-
-def _bit(microbatch: int) -> int:
-    """Return the set of one microbatch; one that cannot be is in no lease, and must not make a number of its size."""
-    return 1 << min(microbatch, MICROBATCHES_MAX)
 
 
 def _refusal(error: Exception) -> Refusal:

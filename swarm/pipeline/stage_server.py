@@ -18,7 +18,13 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
+from murmura.swarm.hosting.device import release_cache
+from murmura.swarm.hosting.errors import (
+    ClosedError,
+    NonFiniteError,
+    StepAheadError,
+    StepPassedError,
+)
 from murmura.swarm.pipeline.hosted_stage import HostedStage, LossResult
 from murmura.swarm.pipeline.pace import Pace, Pass
 from murmura.swarm.pipeline.shapes import microbatches_of
@@ -46,6 +52,8 @@ class StageServer:
         self.stage = stage
         self.pace = Pace()
         self._compute = compute
+        self._joins = True
+        """Until joined calls have run out of memory."""
 
     async def forward(self, x: Tensor, *, step: int, key: Hashable | None = None) -> Tensor:
         """See HostedStage.forward. What is kept must come apart again, so it is not joined with others."""
@@ -116,7 +124,7 @@ class StageServer:
         key = (self.stage.stage, *kind, call.step, x.dtype, tuple(x.shape[1:]))
         work = functools.partial(self._together, compute, split)
         return await self._compute.run_joined(
-            work, call, key=key, size=call.microbatches, on_value=on_value
+            work, call, key=key if self._joins else None, size=call.microbatches, on_value=on_value
         )
 
     # --- in the compute thread ---------------------------------------------------------------------------------
@@ -138,16 +146,26 @@ class StageServer:
         calls: Sequence[_Call],
     ) -> Sequence[outcome.Outcome[Result]]:
         self._check_step(calls[0].step)
-        columns = zip(*(call.tensors for call in calls), strict=True)
-        inputs = [torch.cat(column) if len(column) > 1 else column[0] for column in columns]
-        try:
-            whole = compute(*inputs)
-        except NonFiniteError as error:
-            if len(calls) == 1:
+        if len(calls) == 1:
+            try:
+                whole = self.stage.retrying(lambda: compute(*calls[0].tensors))
+            except (NonFiniteError, ClosedError) as error:
                 return [outcome.Error(error)]
-            # Nothing was counted. One caller's numbers must not cost the others theirs, so each is computed alone.
-            return [self._together(compute, split, [call])[0] for call in calls]
-        return [outcome.Value(result) for result in split(whole, calls)]
+            return [outcome.Value(result) for result in split(whole, calls)]
+        columns = zip(*(call.tensors for call in calls), strict=True)
+        counted = self.stage.counted
+        try:
+            whole = compute(*(torch.cat(column) for column in columns))
+            return [outcome.Value(result) for result in split(whole, calls)]
+        except NonFiniteError:
+            pass  # one caller's numbers must not cost the others theirs
+        except torch.OutOfMemoryError:
+            if self.stage.counted != counted:
+                raise
+            self._joins = False
+        if not self._joins:
+            release_cache(self.stage.device)
+        return [self._together(compute, split, [call])[0] for call in calls]
 
     def _check_step(self, step: int | None) -> None:
         here = self.stage.version

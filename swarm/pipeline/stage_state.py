@@ -9,14 +9,20 @@ Rules of this file:
 
 from __future__ import annotations
 
+import dataclasses
 import functools
+import gc
 import logging
+import math
 import random
+import shutil
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, TypeAlias
 
+import torch
 import trio
 from torch import Tensor
 
@@ -26,9 +32,10 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import Admitted
 from murmura.protocols.pipeline.messages import HeldState
+from murmura.protocols.pipeline.progress import work_s_max
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.state import (
     DonorsLeft,
     Effect,
@@ -44,13 +51,16 @@ from murmura.protocols.state import (
 )
 from murmura.swarm.averaging.butterfly import clip_scale
 from murmura.swarm.calls import Caller
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.pipeline.handing import room_for_parcels
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.hosted_stage import HostedStage, open_stage
-from murmura.swarm.pipeline.parts import part_name, stage_part, stage_specs
+from murmura.swarm.pipeline.parts import parameter_specs, part_name, stage_part, stage_specs
+from murmura.swarm.pipeline.pinned import PinnedParameters
 from murmura.swarm.pipeline.reduction import ReducedGradient
+from murmura.swarm.pipeline.shapes import stage_cut
 from murmura.swarm.pipeline.stage_host import StageHost
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError, Snapshots
@@ -74,11 +84,11 @@ class _Step:
 class _Loading:
     """One admission on its way to a complete state: the core that decides, and what it wants done."""
 
-    def __init__(self, admitted: Admitted, *, steps: int) -> None:
+    def __init__(self, admitted: Admitted, *, steps: int, disk_bytes: int) -> None:
         self.admitted = admitted
         self.scope = trio.CancelScope()
         self.core: StateFetch[_Step] = StateFetch(
-            admitted.donors, last=admitted.record.step >= steps
+            admitted.donors, last=admitted.record.step >= steps, disk_bytes_max=disk_bytes
         )
         self._wanted: deque[Effect] = deque()
         self._changed = trio.Event()
@@ -106,7 +116,7 @@ class _Loading:
     def keep(self, record: Record, reduced: ReducedGradient) -> None:
         """Keep a committed step for later."""
         step = _Step(record, reduced)
-        self.feed(StepCommitted(trio.current_time(), step, reduced.mean.nbytes))
+        self.feed(StepCommitted(trio.current_time(), step, reduced.mean.nbytes, reduced.on_disk))
 
     def learned(self, record: Record) -> None:
         """See whether a record says what the state we fetch must be, and who can still give it."""
@@ -152,6 +162,7 @@ class StageState:
         hooks: PeerHooks,
         rng: random.Random,
         initial: InitialTensors | None = None,
+        folder: Path | None = None,
     ) -> None:
         self.host: StageHost | None = None
         self.stage: int | None = None
@@ -160,7 +171,9 @@ class StageState:
         """In which the last step was committed."""
         self.fetched_bytes = 0
         self.fetch_seconds: float | None = None
-        self.snapshots = Snapshots(self._part, compute, codec)
+        self.snapshots = Snapshots(self._part, compute, codec, folder=folder)
+        self.pinned = PinnedParameters(lambda: self.complete, compute, codec, folder)
+        self._folder = folder
         self._run_spec = run
         self._steps = pipeline_of(run).steps
         self._initial = initial
@@ -172,6 +185,8 @@ class StageState:
         self._rng = rng
         self._loading: _Loading | None = None
         self._built = trio.Event()
+        self._sized = trio.Event()
+        self._elements = 0
         self._offer: _Offer | None = None
         self.diverged = ""
         """Why a committed step could not be applied: the state of the step before is kept, and no further one follows."""
@@ -181,6 +196,7 @@ class StageState:
         """Do the jobs, one after the other, until cancelled. What a job raises ends this peer: its state is unknown."""
         async for job in self._jobs:
             await job()
+            del job  # it may hold a gradient
 
     # --- what the ledger decides ---
 
@@ -203,7 +219,9 @@ class StageState:
     def admitted(self, effect: Admitted) -> None:
         """Get the state of the stage we were admitted to; `owner.loaded` or `load_failed` says how it ended."""
         self._give_up_loading()
-        self._loading = loading = _Loading(effect, steps=self._steps)
+        free_bytes = 0 if self._folder is None else shutil.disk_usage(self._folder).free
+        self._loading = loading = _Loading(effect, steps=self._steps, disk_bytes=free_bytes // 2)
+        self._sized = trio.Event()
         self._term = effect.record.epoch
         self._built = trio.Event()
         self._offer = None
@@ -269,6 +287,20 @@ class StageState:
         assert self.host is not None
         return self.host
 
+    async def zero_gradient(self) -> Tensor:
+        """Return a gradient that takes no memory. Does not wait for a pretrained stage to be downloaded."""
+        await self._sized.wait()
+        dtype = getattr(torch, pipeline_of(self._run_spec).model.dtype)
+        return torch.zeros(1, dtype=dtype).expand(self._elements)
+
+    async def stored(self, reduced: ReducedGradient) -> ReducedGradient:
+        """Move a large gradient to disk if it will have to wait for the state."""
+        if self._loading is None or not spool.is_large(reduced.mean.nbytes):
+            return reduced
+        mean = await trio.to_thread.run_sync(spool.clone, reduced.mean, self._folder)
+        on_disk = not mean.untyped_storage().resizable()  # a full disk leaves it in memory
+        return dataclasses.replace(reduced, mean=mean, on_disk=on_disk)
+
     async def settled(self) -> None:
         """Return when all is done that was decided until now: committed steps are applied."""
         done = trio.Event()
@@ -318,7 +350,8 @@ class StageState:
 
         def apply() -> None:
             self._hooks.before_step(host.stage, record)
-            host.stage.apply_step(reduced.mean, clip_scale=scale, step=record.step - 1)
+            self.pinned.capture(host.stage)
+            host.stage.apply_step(reduced.mean.mul_(scale), clip_scale=1.0, step=record.step - 1)
 
         try:
             await self._compute.run_own(apply)
@@ -329,15 +362,30 @@ class StageState:
         return not self.diverged
 
     async def _open(self, stage: int) -> HostedStage:
+        if self._hooks.fetch_weights is not None:
+            await self._hooks.fetch_weights(stage_cut(self._run_spec, stage))
         compute = self._compute
         room_bytes = compute.room_bytes - room_for_parcels(self._run_spec, compute.room_bytes)
         return await compute.run_own(open_stage, self._run_spec, stage, compute.device, room_bytes)
 
     async def _build(self, stage: int) -> None:
         """Make the stage's module, with the run's initial weights."""
+        had_stage, self.host = self.host is not None, None
+        if isinstance(self._run_spec.model, HuggingFaceSpec):
+            if had_stage:  # its modules refer to each other, and two stages may not fit
+                await self._compute.run_own(gc.collect)
+            specs = await self._compute.run_own(parameter_specs, self._run_spec, stage)
+            await trio.lowlevel.checkpoint_if_cancelled()
+            self._elements = sum(math.prod(spec.shape) for spec in specs.values())
+            self._sized.set()
         hosted = await self._open(stage)
         await trio.lowlevel.checkpoint_if_cancelled()
         self.host = self._owner.open_host(hosted)
+        self._note_built(hosted)
+
+    def _note_built(self, hosted: HostedStage) -> None:
+        self._elements = hosted.parameter_count
+        self._sized.set()
         self._built.set()
 
     # --- loading ---
@@ -371,9 +419,10 @@ class StageState:
         host = self.host
         if host is not None and host.loaded:
             if (host.stage.stage, host.stage.version) == (admitted.stage, admitted.record.step):
-                self._built.set()
+                self._note_built(host.stage)
                 return True
             host.loaded = False
+        del host  # freed before the next stage is built
         if admitted.synced and admitted.record.step != self._run_spec.first_step:
             raise LocalProtocolError("the ledger says that we hold a state which we do not")
         await self._build(admitted.stage)
@@ -450,6 +499,8 @@ class StageState:
             part=part_name(stage),
             version=loading.admitted.record.step,
             progress=self._progress,
+            folder=self._folder,
+            wait_s=work_s_max(self._run_spec),
         )
         try:
             state = await fetch.run(self._rng.sample(donors, len(donors)))

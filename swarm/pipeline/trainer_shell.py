@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 import trio
@@ -31,6 +32,7 @@ from murmura.protocols.pipeline.calls import (
     call_untrusted,
 )
 from murmura.protocols.pipeline.grants import Grant
+from murmura.protocols.pipeline.progress import ProgressQuery, transfer_s, work_s_max
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.tally import Settled
 from murmura.protocols.pipeline.trainer_events import (
@@ -62,6 +64,7 @@ from murmura.swarm.calls import (
 )
 from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.progress import while_progressing
 from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
 
@@ -71,6 +74,10 @@ _QUESTION_S = 5.0
 """Settle and claim need no computation; a member that takes longer is asked again."""
 _FETCH_SHARE: Final = 0.4
 """Of a call's deadline: a stage that waits for a neighbour that is gone says so before it is taken for gone itself."""
+_FETCH_S_MAX: Final = 3600.0
+"""The most that a `HandedCall` can say."""
+_TRANSFERS: Final = 3
+"""Activations or gradients that one call sends and receives, at most."""
 _APART_S: Final = 300.0
 """From whom its neighbours could not fetch, they are not asked to for so long: two homes may not reach each other."""
 
@@ -210,8 +217,30 @@ class TrainerShell:
 
     # --- work ---
 
+    async def _work(
+        self,
+        peer: PeerID,
+        message: WorkCall | HandedCall,
+        tensors: Parcel,
+        deadline_s: float,
+        *,
+        patient: bool = True,
+    ) -> Answer:
+        """Have a stage compute; if `patient`, for as long as it makes progress."""
+        if peer == self._me or not patient:
+            return await self._call(peer, message, tensors, deadline_s)
+        work = message.work if isinstance(message, HandedCall) else message
+        stall_s = deadline_s + _TRANSFERS * self._transfer_s(deadline_s)
+        call = partial(self._call, peer, message, tensors, stall_s + work_s_max(self.run))
+        query = ProgressQuery(step=work.step, microbatch=work.microbatch)
+        return await while_progressing(call, self._caller, peer, query, stall_s=stall_s)
+
+    def _transfer_s(self, deadline_s: float) -> float:
+        """Return the time added per transfer. Deadlines below the ceiling are measured, and include it."""
+        return transfer_s(self.run) if deadline_s >= self.run.deadlines.ceiling_s else 0.0
+
     async def _ask_stage(self, ask: AskStage) -> CallAnswered:
-        lends = ask.count or ask.kind == "forward" or self._is_direct
+        lends = ask.count or ask.kind in ("forward", "evaluate") or self._is_direct
         needed = self._needed_for(ask)
         call = _work_call(ask, ask.grant if lends else None, self._length(ask))
         message: WorkCall | HandedCall = call
@@ -219,12 +248,15 @@ class TrainerShell:
         if self._is_direct:
             input_at, gradient_at = (held if isinstance(held, PeerID) else None for held in needed)
             leaves = self._may_leave(ask)
+            patience_s = _FETCH_SHARE * ask.deadline_s + self._transfer_s(ask.deadline_s)
             message = HandedCall(
                 work=call, leaves=leaves, input_at=input_at, gradient_at=gradient_at,
-                patience_s=_FETCH_SHARE * ask.deadline_s,
+                patience_s=min(patience_s, _FETCH_S_MAX),
             )  # fmt: skip
         sent = [tensor for held in needed if isinstance(held, tuple) for tensor in held]
-        answer = await self._call(ask.peer, message, tuple(sent), ask.deadline_s)
+        answer = await self._work(
+            ask.peer, message, tuple(sent), ask.deadline_s, patient=ask.patient
+        )
         with self._caller.guard.blaming(ask.peer):
             reply = call_untrusted(WorkReply, answer.message)
             left = leaves and not answer.tensors
@@ -238,7 +270,7 @@ class TrainerShell:
     async def ask_again(self, ask: AskStage, sent: Sequence[WireTensor]) -> Parcel:
         """Have another replica compute the same, without counting it. Raises Refusal and CALL_FAILURES."""
         call = _work_call(ask, None, self._length(ask))
-        answer = await self._call(ask.peer, call, tuple(sent), ask.deadline_s)
+        answer = await self._work(ask.peer, call, tuple(sent), ask.deadline_s)
         return tuple(answer.tensors)
 
     async def validation_loss(self, step: int, route: Sequence[PeerID]) -> float:
@@ -257,7 +289,7 @@ class TrainerShell:
                     microbatch=pipeline.microbatches + index, count=False, generation=0, attempt=0,
                     length=batch.spec.shape[1] if self.run.has_examples else 0,
                 )  # fmt: skip
-                answer = await self._call(peer, call, sent, self.run.deadlines.ceiling_s)
+                answer = await self._work(peer, call, sent, self.run.deadlines.ceiling_s)
                 with self._caller.guard.blaming(peer):
                     reply = call_untrusted(WorkReply, answer.message)
                     self._check_untrusted(call, reply, answer.tensors, left=False)

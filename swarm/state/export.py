@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from safetensors import SafetensorError, safe_open
-from safetensors.torch import save
 from torch import Tensor, nn
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
@@ -20,9 +19,12 @@ from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.text import END_OF_FILE
 from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.registry import build_stage
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.models.cut import cut_for
+from murmura.swarm.models.registry import build_outline, build_stage
+from murmura.swarm.state.files import replacing
+from murmura.swarm.state.tensor_file import write_safetensors
 from murmura.swarm.state.text_model import TEMPERATURE, TextModel
+from murmura.swarm.tensors.wire import spec_of
 
 _METADATA: Final = "murmura"
 
@@ -63,19 +65,20 @@ def check_stages(run: RunSpec, parameters: Mapping[str, Tensor]) -> None:
     """Raise ExportError unless the stages' parameters add up to the run's built-in model."""
     if not isinstance(run.model, HuggingFaceSpec):
         assert isinstance(run.model, LayeredModelSpec)
-        check_parameters(build_stage(run.model, 1, 0, 0), parameters)
+        check_parameters(
+            build_outline(run.model, cut_for(run.model, stages=1, stage=0)), parameters
+        )
 
 
 def write_tensors(path: Path, tensors: Mapping[str, Tensor], about: Mapping[str, Any]) -> int:
     """Write one safetensors file, atomically, and return its size in bytes. Equal tensors give equal files."""
-    # One entry, because safetensors writes several in random order.
     metadata = {_METADATA: json.dumps(about, sort_keys=True)}
-    contents = save(
-        {name: tensor.contiguous() for name, tensor in sorted(tensors.items())}, metadata
-    )
+    # Wide types come first, so that every tensor is aligned.
+    names = sorted(tensors, key=lambda name: (-tensors[name].element_size(), name))
+    specs = {name: spec_of(tensors[name]) for name in names}
     with replacing(path) as file:
-        write_all(file, contents)
-    return len(contents)
+        write_safetensors(file, specs, (tensors[name] for name in names), metadata)
+        return file.tell()
 
 
 def read_export(path: Path) -> tuple[dict[str, Any], dict[str, Tensor]]:

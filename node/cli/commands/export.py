@@ -18,7 +18,7 @@ from murmura.node.cli.render import start_table
 from murmura.node.errors import NotRunningError
 from murmura.protocols.shown import shown
 
-_EXPORT_S = 600.0
+_SILENCE_S = 60.0
 
 
 @click.command()
@@ -75,7 +75,7 @@ def command(
     try:
         with connect(**places) as client:
             where = str(path.absolute())
-            answer = client.call("export", timeout_s=_EXPORT_S, path=where, **options)
+            answer = client.call_patiently("export", silence_s=_SILENCE_S, path=where, **options)
     except NotRunningError:
         if checkpoint or consensus:  # both need peers
             raise

@@ -1,0 +1,79 @@
+"""The `progress` service, which lets deadlines follow slow work, and the limits on what it can extend.
+
+Progress is a peer's own claim, so every extension is bounded by the size of the run. Releases without
+this service neither grant nor get extensions.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+from murmura.protocols.frames import DTYPE_BYTES
+from murmura.protocols.pipeline.calls import call_untrusted
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import IdSet
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.schema import Natural
+
+PROGRESS_SERVICE: Final = "progress"
+RATE_MIN: Final = 16 * 1024
+"""Bytes per second. Anything slower is a trickle, and runs out of time."""
+_PASSES: Final = 3
+"""Over each layer: forward, recomputation, backward."""
+_LAYER_MATRICES: Final = 16
+"""Of width x width, where the run does not count its parameters. A transformer layer has 12."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProgressReport:
+    """Member -> leader, while a record takes long."""
+
+    op: Literal["report"] = "report"
+    index: Natural
+    """The newest record that the member knows."""
+    working: IdSet = b""
+    """Microbatches that it has worked on since its last report."""
+    reduced_bytes: Natural = 0
+    """Received or hashed for the next record, in total."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProgressQuery:
+    """Trainer -> member: is my call still queued or running, on a thread that advances? Refused if not."""
+
+    op: Literal["query"] = "query"
+    step: Natural
+    microbatch: Natural
+
+
+def progress_call_untrusted(data: Any) -> ProgressReport | ProgressQuery:
+    """Check and build a call of the service. Raises RemoteProtocolError only."""
+    if isinstance(data, dict) and data.get("op") == "query":
+        return call_untrusted(ProgressQuery, data)
+    return call_untrusted(ProgressReport, data)
+
+
+def work_s_max(run: RunSpec) -> float:
+    """Return how long a call or lease can be extended: `ceiling_s` for each layer pass of a stage's step."""
+    pipeline = pipeline_of(run)
+    layers = max(pipeline.layers, default=pipeline.model.layers / pipeline.stages) + 1
+    return run.deadlines.ceiling_s * _PASSES * layers * pipeline.microbatches
+
+
+def transfer_s(run: RunSpec) -> float:
+    """Return how long one microbatch's activations take at the lowest accepted rate."""
+    pipeline = pipeline_of(run)
+    model = pipeline.model
+    return pipeline.sequences * model.context * model.width * DTYPE_BYTES[model.dtype] / RATE_MIN
+
+
+def reduce_bytes_max(run: RunSpec) -> int:
+    """Bound what a member can report: it receives a gradient at most twice, and hashes it once."""
+    model = pipeline_of(run).model
+    if isinstance(model, HuggingFaceSpec):
+        # An adapter has two matrices, and its share is an estimate.
+        parameters = int(model.parameters * min(1.0, 2 * model.trained_share))
+    else:
+        parameters = _LAYER_MATRICES * (model.layers + 1) * model.width**2
+    return 3 * parameters * DTYPE_BYTES[model.dtype]

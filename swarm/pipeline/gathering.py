@@ -1,0 +1,152 @@
+"""Collect every stage's parameters at one step of a live run. Large ones are spooled to disk."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeAlias
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import encode
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall
+from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal
+from murmura.swarm.hosting.spool import SpooledTensors
+from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.parts import parameter_specs, part_name, stage_specs
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.pinned import pinned_name
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.stored_model import StoredModel, parameters_of
+from murmura.swarm.state.transfer import Fetch, FetchError
+
+_TRIES: Final = 20
+_PAUSE_S: Final = 0.25
+_POLL_S: Final = 0.05
+_AHEAD_S: Final = 10.0
+"""A run that takes longer to reach a later step is slow enough to be exported at its current one."""
+
+_Load: TypeAlias = Callable[[], Awaitable[Mapping[str, Tensor]]]
+
+
+class Gathering:
+    """First pins the step at one member of each stage, then downloads stage by stage.
+
+    Args:
+      folder: where large stages are spooled.
+    """
+
+    def __init__(self, peer: PipelinePeer, resources: Resources, folder: Path) -> None:
+        self._peer = peer
+        self._resources = resources
+        self._fetch = partial(Fetch, resources.caller, resources.codec, folder=folder)
+        self._failed: set[PeerID] = set()
+        """Donors that are asked last."""
+        self._all_can_pin = True
+
+    async def run(self) -> StoredModel:
+        """Raises FetchError."""
+        ahead, problem = 0, ""
+        for _ in range(_TRIES):
+            step = min(self._step + ahead, self._peer.settings.steps)
+            try:
+                parameters: dict[str, Tensor] = {}
+                for load in await self._pin_all(step):
+                    parameters |= await load()
+                return StoredModel(step, SpooledTensors(parameters))
+            except FetchError as error:
+                problem = str(error)
+            await trio.sleep(_PAUSE_S)
+            ahead = 2 * ahead + 1 if self._step > step and self._all_can_pin else 0
+        raise FetchError(f"the model could not be gathered: {problem}")
+
+    @property
+    def _step(self) -> int:
+        record = self._peer.ledger.record
+        return record.step if record is not None else 0
+
+    async def _pin_all(self, step: int) -> list[_Load]:
+        loads: list[_Load] = []
+        failures: list[FetchError] = []
+
+        async def pin(stage: int) -> None:
+            try:
+                loads.append(await self._pin_stage(stage, step))
+            except FetchError as error:
+                failures.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for stage in range(self._peer.settings.stages):
+                nursery.start_soon(pin, stage)
+        if failures:
+            raise failures[0]
+        return loads
+
+    async def _pin_stage(self, stage: int, step: int) -> _Load:
+        me, problem = self._peer.me, "it has no member"
+        donors = [m.peer for m in self._peer.ledger.view.replicas(stage) if m.peer != me]
+        if (hosted := self._peer.state.complete) is not None and hosted.stage == stage:
+            donors.insert(0, me)
+        for donor in sorted(donors, key=self._failed.__contains__):
+            try:
+                return await self._wait_for_pin(donor, stage, step)
+            except (Refusal, *CALL_FAILURES) as error:
+                problem = str(error)
+                self._failed.add(donor)
+        raise FetchError(f"stage {stage} at step {step}: {problem}")
+
+    async def _wait_for_pin(self, donor: PeerID, stage: int, step: int) -> _Load:
+        """The copy waits behind the donor's queued work, which is at most one step."""
+        began_s = trio.current_time()
+        while True:
+            waited_s = trio.current_time() - began_s
+            try:
+                return await self._pin(donor, stage, step)
+            except (Refusal, CallError) as error:
+                code = error.code if isinstance(error, CallError) else error.reply.code
+                if code != "busy" or waited_s > self._peer.settings.work_s_max:
+                    raise
+            if self._step < step and waited_s > _AHEAD_S:
+                raise FetchError(f"the run has not reached step {step}")
+            await trio.sleep(_POLL_S + min(1.0, waited_s / 4))
+
+    async def _pin(self, donor: PeerID, stage: int, step: int) -> _Load:
+        if donor == self._peer.me:
+            packed = self._peer.state.pinned.request(donor, pinned_name(stage), step)
+            return partial(trio.to_thread.run_sync, packed.unpack_untrusted)
+        try:
+            await self._ask(donor, pinned_name(stage), step)
+            return partial(self._download, donor, stage, step)
+        except CallError as error:
+            if error.code != "not-here":
+                raise
+        self._all_can_pin = False
+        await self._ask(donor, part_name(stage), step)
+        return partial(self._download_state, donor, stage, step)
+
+    async def _ask(self, donor: PeerID, part: str, step: int) -> None:
+        call = encode(StateCall(part=part, version=step))
+        deadline_s = self._peer.run_spec.deadlines.ceiling_s
+        await self._resources.caller.call(donor, STATE_SERVICE, call, deadline_s=deadline_s)
+
+    async def _download(self, donor: PeerID, stage: int, step: int) -> Mapping[str, Tensor]:
+        specs = await self._resources.compute.run_own(parameter_specs, self._peer.run_spec, stage)
+        return await self._from(donor, self._fetch(specs, part=pinned_name(stage), version=step))
+
+    async def _download_state(self, donor: PeerID, stage: int, step: int) -> Mapping[str, Tensor]:
+        """An earlier release only offers its whole state."""
+        run = self._peer.run_spec
+        specs = await self._resources.compute.run_own(lambda: stage_specs(HostedStage(run, stage)))
+        fetch = self._fetch(specs, part=part_name(stage), version=step)
+        return parameters_of(await self._from(donor, fetch))
+
+    async def _from(self, donor: PeerID, fetch: Fetch) -> Mapping[str, Tensor]:
+        try:
+            return (await fetch.run([donor])).tensors
+        except FetchError:
+            self._failed.add(donor)
+            raise

@@ -1,0 +1,163 @@
+"""Both ends of the `progress` service (`protocols.pipeline.progress`)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import trio
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import STAGE_SERVICE, WorkCall
+from murmura.protocols.pipeline.events import Progressed
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.progress import (
+    PROGRESS_SERVICE,
+    ProgressQuery,
+    ProgressReport,
+    progress_call_untrusted,
+)
+from murmura.protocols.pipeline.view import mask_of, pack_ids
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallTimeoutError, Incoming, Refusal
+
+_CHANCES: Final = 4
+"""Reports or queries within one deadline."""
+
+
+class WorkInProgress:
+    """The calls that a stage has queued or running."""
+
+    def __init__(self) -> None:
+        self._calls: Counter[tuple[PeerID, int, int]] = Counter()
+        self._leased: Counter[int] = Counter()
+        self._finished: set[int] = set()
+        self._step = 0
+        self._seen: set[tuple[int, str]] = set()
+
+    @contextmanager
+    def tracking(self, trainer: PeerID, call: WorkCall, *, leased: bool) -> Iterator[None]:
+        """Track one call. Repeating it does not extend its lease again.
+
+        Args:
+          leased: the trainer holds a lease on it, in the current step.
+        """
+        if leased and call.step != self._step:
+            self._step, self._seen = call.step, set()
+        is_new = leased and (call.microbatch, call.kind) not in self._seen
+        if is_new:
+            self._seen.add((call.microbatch, call.kind))
+        calls = Counter([(trainer, call.step, call.microbatch)])
+        microbatches = Counter([call.microbatch] if is_new else [])
+        self._calls += calls
+        self._leased += microbatches
+        try:
+            yield
+        finally:
+            self._calls -= calls
+            self._leased -= microbatches
+            self._finished.update(microbatches)
+
+    def has(self, trainer: PeerID, query: ProgressQuery) -> bool:
+        return (trainer, query.step, query.microbatch) in self._calls
+
+    def take_microbatches(self) -> int:
+        """Return the leased microbatches that were worked on since the last call."""
+        finished, self._finished = self._finished, set()
+        return mask_of(finished | self._leased.keys())
+
+
+class ProgressService:
+    """Reports this member's progress to the leader, and answers the service.
+
+    Args:
+      is_stalled: whether the compute thread has stopped advancing.
+      reduced_bytes: see `ProgressReport`.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        *,
+        ledger: Callable[[], Ledger],
+        feed: Callable[[Progressed], None],
+        is_stalled: Callable[[], bool],
+        reduced_bytes: Callable[[], int],
+    ) -> None:
+        self.work = WorkInProgress()
+        self._caller = caller
+        self._ledger = ledger
+        self._feed = feed
+        self._is_stalled = is_stalled
+        self._reduced_bytes = reduced_bytes
+
+    async def answer(self, incoming: Incoming) -> Answer:
+        call = progress_call_untrusted(incoming.message)
+        if isinstance(call, ProgressReport):
+            self._feed(Progressed(trio.current_time(), incoming.peer, call))
+        elif self._is_stalled() or not self.work.has(incoming.peer, call):
+            raise Refusal("not-here", "that call is not making progress here")
+        return Answer()
+
+    async def run(self) -> None:
+        """Report until cancelled. A run with short steps sends nothing."""
+        settings = self._ledger().settings
+        period_s = min(settings.reduce_s, settings.lease_s) / _CHANCES
+        while True:
+            before = self._ledger().record
+            await trio.sleep(period_s)
+            ledger, working = self._ledger(), self.work.take_microbatches()
+            record, leader = ledger.record, ledger.leader_peer
+            if record is None or before is None or leader is None or record.step != before.step:
+                continue
+            report = ProgressReport(
+                index=record.index,
+                working=pack_ids(0 if self._is_stalled() else working),
+                reduced_bytes=self._reduced_bytes(),
+            )
+            if leader == ledger.me:
+                self._feed(Progressed(trio.current_time(), leader, report))
+            elif report.working or report.reduced_bytes:
+                await _confirmed(self._caller, leader, report, 2 * period_s)
+
+
+async def while_progressing(
+    call: Callable[[], Awaitable[Answer]],
+    caller: Caller,
+    peer: PeerID,
+    query: ProgressQuery,
+    *,
+    stall_s: float,
+) -> Answer:
+    """Await a call until the peer has shown no progress for `stall_s`. Raises CALL_FAILURES."""
+    scope = trio.move_on_after(stall_s)
+    result: Answer | Exception = CallTimeoutError(peer, STAGE_SERVICE, stall_s)
+
+    async def watch() -> None:
+        while True:
+            await trio.sleep(stall_s / _CHANCES)
+            if await _confirmed(caller, peer, query, stall_s):
+                scope.deadline = trio.current_time() + stall_s
+
+    with scope:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            try:
+                result = await call()
+            except CALL_FAILURES as error:  # raised below, outside an exception group
+                result = error
+            nursery.cancel_scope.cancel()
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+async def _confirmed(
+    caller: Caller, peer: PeerID, message: ProgressQuery | ProgressReport, deadline_s: float
+) -> bool:
+    with suppress(*CALL_FAILURES):
+        await caller.call(peer, PROGRESS_SERVICE, encode(message), deadline_s=deadline_s)
+        return True
+    return False

@@ -1,0 +1,83 @@
+"""Checks trainers' leases and answers their questions about the tally. Needs no built stage."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.calls import (
+    ClaimCall,
+    ClaimReply,
+    SettleCall,
+    SettleReply,
+)
+from murmura.protocols.pipeline.grants import Grant, Verifier
+from murmura.protocols.pipeline.member import Ledger
+from murmura.protocols.pipeline.tally import Attempt, Tally
+from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
+from murmura.protocols.pipeline.view import MICROBATCHES_MAX, pack_ids, unpack_ids
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import Answer, Refusal
+
+
+class TallyHost:
+    """Used by itself while a member downloads or builds its stage, so that claims do not wait for that.
+
+    Args:
+      grants: checks what trainers show.
+      ledger: whose tally counts; read at each call, since an expelled node gets another one.
+    """
+
+    def __init__(self, grants: Verifier, ledger: Callable[[], Ledger]) -> None:
+        self._grants = grants
+        self._ledger = ledger
+        self.trainers: set[PeerID] = set()
+        """Who has shown a lease of the present step."""
+
+    def answer_question(self, peer: PeerID, call: SettleCall | ClaimCall) -> Answer:
+        """Raises Refusal."""
+        tally = self._tally_of(call.step)
+        if isinstance(call, SettleCall):
+            self._require_grant(peer, call.grant, call.step, bit_of(call.microbatch))
+            settled = tally.settle(call.microbatch, Attempt(call.grant.generation, call.attempt))
+            return Answer(encode(SettleReply(settled=settled.value, index=self._index())))
+        self._require_grant(peer, call.grant, call.step, unpack_ids(call.ids))
+        counted, pending = tally.claim(unpack_ids(call.ids), call.grant.generation)
+        reply = ClaimReply(
+            counted=pack_ids(counted), pending=pack_ids(pending), index=self._index()
+        )
+        return Answer(encode(reply))
+
+    def _index(self) -> int:
+        record = self._ledger().record
+        return record.index if record is not None else 0
+
+    def _tally_of(self, step: int) -> Tally:
+        tally = self._ledger().tally
+        if step != tally.step:
+            raise Refusal(
+                "step-passed" if step < tally.step else "step-ahead",
+                f"this node works on step {tally.step}, not {step}",
+            )
+        return tally
+
+    def _require_grant(self, peer: PeerID, grant: Grant | None, step: int, ids: int) -> None:
+        """Raise Refusal unless a leader has leased these microbatches of the present step to this trainer."""
+        problem = self._why_not_entitled(peer, grant, step, ids)
+        if problem is not None:
+            raise Refusal(problem.code, problem.reason, problem.retry_after_s)
+        self.trainers.add(peer)
+
+    def _why_not_entitled(
+        self, peer: PeerID, grant: Grant | None, step: int, ids: int
+    ) -> TallyRefusal | None:
+        if grant is None or grant.step != step or not self._grants.is_signed(peer, grant):
+            return TallyRefusal("bad-request", "only who holds a lease may have work counted")
+        if self._ledger().record is None:
+            return TallyRefusal("not-here", "this node knows no record yet", 0.25)
+        return self._ledger().why_not_entitled(grant, ids)
+
+
+def bit_of(microbatch: int) -> int:
+    """Return the set of one microbatch; one that cannot be is in no lease, and must not make a number of its size."""
+    return 1 << min(microbatch, MICROBATCHES_MAX)
