@@ -166,3 +166,20 @@ def test_under_faults_all_end_with_one_state_that_has_the_work(seed):
     assert last.core.plan.done >= 0.8 * world.budget.samples
     for who, samples in last.work[0].items():
         assert samples < len(world.nodes[who].positions) + 1
+
+
+def test_a_joiner_catches_up_after_a_download_of_many_minutes():
+    world = World(CollectiveSpec(recipe="pretraining"), steps=STEPS)
+    world.add(0, founds=True, step_s=60.0)
+    world.run(200)
+    joiner = world.add(1, step_s=60.0)
+    joiner.fetch_s = 900.0
+    world.run(6000)
+    assert joiner.positions
+
+
+def test_the_first_round_waits_for_a_step_of_many_minutes():
+    world = World(CollectiveSpec(recipe="fine-tuning", peers_to_start=2), steps=20)
+    nodes = world.add(0, founds=True, step_s=1000.0), world.add(1, step_s=1600.0)
+    world.run(30_000)
+    assert all(node.core.finished and not node.core.missed for node in nodes)

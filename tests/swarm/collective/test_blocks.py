@@ -1,0 +1,84 @@
+"""Large outer states change block by block: with the same bits, atomically, and without copies."""
+
+import pytest
+import torch
+
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.hosting.errors import NonFiniteError
+from tests.swarm.collective.test_holder import born
+from tests.swarm.collective.test_peer import play
+from tests.swarm.resident import Allocations, treat_as_large
+
+ADAPTIVE = CollectiveSpec(recipe="pretraining")
+
+
+def vectors(holder):
+    return torch.stack([holder.learner.flat, *holder.outer.vectors().values()])
+
+
+@pytest.mark.parametrize(
+    "spec", [ADAPTIVE, CollectiveSpec(fragments=2, overlap_steps=1, mixing=0.3)]
+)
+def test_blocks_give_the_same_bits(spec, tmp_path, monkeypatch):
+    def outcome(alone):
+        donor, joiner = (Holder(born().learner, spec, folder=tmp_path) for _ in range(2))
+        for step in range(4):
+            fragment = step % spec.fragments
+            donor.train(2 * step)
+            joiner.train(step)
+            proposal = donor.propose(fragment)
+            donor.train(2 * step + 1)
+            mean = alone(proposal) if step < 2 else proposal / 3
+            donor.apply(fragment, mean, History(step), overlapped=True, last=step == 3)
+            joiner.adopt(
+                fragment, donor.state(fragment)[1], History(step), counted=joiner.propose(fragment)
+            )
+        return torch.cat([vectors(donor), vectors(joiner)])
+
+    whole = outcome(torch.clone)
+    treat_as_large(monkeypatch)
+    assert torch.equal(outcome(lambda proposal: proposal), whole)
+
+
+@pytest.mark.parametrize("index", [0, 1000, -1])
+def test_a_bad_value_in_any_block_changes_nothing(index, monkeypatch):
+    treat_as_large(monkeypatch)
+    holder = Holder(born().learner, ADAPTIVE)
+    holder.train(0)
+    before, bad = vectors(holder), holder.propose(0) + 1
+    bad[index] = torch.inf
+    with pytest.raises(NonFiniteError):
+        holder.apply(0, bad, History(1), overlapped=True, last=False)
+    with pytest.raises(NonFiniteError):
+        holder.adopt(0, {"parameters": before[0], "momentum": bad}, History(1))
+    assert torch.equal(vectors(holder), before)
+
+
+def test_only_the_outer_gradient_is_allocated(tmp_path, monkeypatch):
+    treat_as_large(monkeypatch)
+    holder = Holder(born().learner, ADAPTIVE, folder=tmp_path)
+    mean, state, whole = holder.difference(0), holder.state(0)[1], holder.whole()[1]
+    with Allocations(above=len(mean) // 2) as allocations:
+        holder.propose(0)
+        holder.apply(0, mean, History(1), overlapped=True, last=False)
+        holder.adopt(0, state, History(2))
+        holder.load(whole, [History(3)])
+        holder.state(0, copy=False)
+        holder.live()
+        holder.best()
+    assert allocations.sizes == [len(mean)]
+
+
+def test_a_joiner_adopts_a_spooled_state(tmp_path, monkeypatch):
+    treat_as_large(monkeypatch)
+
+    async def script(scene):
+        founder = await scene.add(0, founds=True)
+        scene.go.set()
+        await scene.until(lambda: founder.finished)
+        joiner = await scene.add(1)
+        await scene.until(lambda: joiner.finished)
+        assert torch.equal(joiner.outer(), founder.outer())
+
+    play(tmp_path, script)
