@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from benchmarks.memory.baseline import measure_peft
 from benchmarks.memory.daemons import CONTEXT, Case, measure
+from benchmarks.memory.pipeline import measure_lora, measure_replicas
 from benchmarks.memory.random_model import LLAMA_8B, MINIMAL, write_random_model
 from benchmarks.memory.watching import GB
 from murmura.node.cli.commands.new import model_on_disk
@@ -24,6 +25,7 @@ BOUNDS: Final = {
     "full_bytes_per_parameter": 28.0,
     "forecast_error": 0.2,
     "liveness_failures": 0,
+    "pipeline_peak_gb": 3.0,
     "qlora_8b_peak_gb": 9.0,
 }
 _DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
@@ -86,6 +88,10 @@ def _measure(part: str, folder: Path, threads: int) -> dict[str, Any]:
                     qlora, model=model, limit_gb=9.0, stall_timeout_s=30.0, steps=1, evaluates=False
                 )
             )
+        case "replicas":
+            return measure_replicas(model, folder)
+        case "pipeline":
+            return measure_lora(model, folder)
         case "peft":
             return {
                 name: measure_peft(

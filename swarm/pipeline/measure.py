@@ -32,6 +32,7 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
         hosted = open_stage(run, stage, device, _ROOM_BYTES)
         microbatch_s = 1 / rate(_microbatch(hosted), seconds / pipeline.stages)
         step_s = min(_step_s(hosted) for _ in range(_STEPS))
+        del hosted  # two stages may not fit
         each_s = microbatch_s + step_s / pipeline.microbatches
         yield Measured(f"stage {stage}", pipeline.sequences / each_s, "samples/s")
 

@@ -28,6 +28,7 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import ChunkCall, PartCall, call_untrusted
 from murmura.protocols.pipeline.events import StartReduce
+from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.view import Ballot
 from murmura.protocols.schema import encode
 from murmura.swarm.averaging.butterfly import part_slices, reduce_part, squared_norm
@@ -258,7 +259,9 @@ class Reduction:
         while True:
             left_s = max(0.0, deadline_s - trio.current_time())
             try:
-                return await self._caller.call(peer, service, encode(call), deadline_s=left_s)
+                return await self._caller.call(
+                    peer, service, encode(call), deadline_s=left_s, rate_min=RATE_MIN
+                )
             except CallError as error:
                 if error.code != "busy" or left_s <= _NOT_BEGUN_S:
                     raise

@@ -99,6 +99,7 @@ async def open_peer(
             fits=options.fits,
             folder=options.folder,
         )
+        guard.allow_body(limits_of(run).body_bytes_max)
         guard.counts_on = peer.counts_on
         try:
             await nursery.start(peer.run)

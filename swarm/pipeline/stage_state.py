@@ -64,6 +64,7 @@ from murmura.swarm.pipeline.shapes import stage_cut
 from murmura.swarm.pipeline.stage_host import StageHost
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError, Snapshots
+from murmura.swarm.tensors.wire import spec_of
 
 log = logging.getLogger(__name__)
 
@@ -186,7 +187,7 @@ class StageState:
         self._loading: _Loading | None = None
         self._built = trio.Event()
         self._sized = trio.Event()
-        self._elements = 0
+        self._gradient_spec: TensorSpec | None = None
         self._offer: _Offer | None = None
         self.diverged = ""
         """Why a committed step could not be applied: the state of the step before is kept, and no further one follows."""
@@ -290,8 +291,9 @@ class StageState:
     async def zero_gradient(self) -> Tensor:
         """Return a gradient that takes no memory. Does not wait for a pretrained stage to be downloaded."""
         await self._sized.wait()
-        dtype = getattr(torch, pipeline_of(self._run_spec).model.dtype)
-        return torch.zeros(1, dtype=dtype).expand(self._elements)
+        spec = self._gradient_spec
+        assert spec is not None
+        return torch.zeros(1, dtype=getattr(torch, spec.dtype)).expand(spec.shape)
 
     async def stored(self, reduced: ReducedGradient) -> ReducedGradient:
         """Move a large gradient to disk if it will have to wait for the state."""
@@ -376,7 +378,8 @@ class StageState:
                 await self._compute.run_own(gc.collect)
             specs = await self._compute.run_own(parameter_specs, self._run_spec, stage)
             await trio.lowlevel.checkpoint_if_cancelled()
-            self._elements = sum(math.prod(spec.shape) for spec in specs.values())
+            elements = sum(math.prod(spec.shape) for spec in specs.values())
+            self._gradient_spec = TensorSpec(self._run_spec.model.dtype, (elements,))
             self._sized.set()
         hosted = await self._open(stage)
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -384,7 +387,7 @@ class StageState:
         self._note_built(hosted)
 
     def _note_built(self, hosted: HostedStage) -> None:
-        self._elements = hosted.parameter_count
+        self._gradient_spec = spec_of(hosted.flat)
         self._sized.set()
         self._built.set()
 

@@ -108,3 +108,9 @@ def test_steps_are_kept_up_to_a_bound_and_all_of_them_or_none(steps: int) -> Non
     assert core.given_up is not fits
     assert list(core.kept) == (list(range(steps)) if fits else [])
     assert gave_up(effects[-1]) is not fits
+
+
+def test_steps_on_disk_have_their_own_limit() -> None:
+    core: StateFetch[int] = StateFetch([A], kept_bytes_max=1, disk_bytes_max=30)
+    results = [core.handle(StepCommitted(0.0, step, 10, on_disk=True)) for step in range(4)]
+    assert [gave_up(effects) for effects in results] == [False, False, False, True]

@@ -24,6 +24,7 @@ from murmura.protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
+from murmura.protocols.pipeline.progress import RATE_MIN, ProgressReport
 from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import LOSS_MAX, Ballot, MemberTally, Record, pack_ids
 from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
@@ -570,3 +571,26 @@ def test_who_computes_wrongly_stays_while_nobody_else_has_the_state_of_its_stage
     driver.report(me, 0, synced=False)
     driver.effects = driver.lead.distrust(driver.now_s, liar)
     assert driver.proposed() is None
+
+
+@pytest.mark.parametrize(
+    ("rate", "removed_s"),
+    [(0, 9), (RATE_MIN // 100, 9), (RATE_MIN, 109), (50 * RATE_MIN, 11)],
+    ids=["stalled", "trickling", "slow until the size limit", "no credit in advance"],
+)
+def test_a_reduction_lasts_while_it_makes_progress(rate: int, removed_s: int) -> None:
+    driver = Driver(3)
+    driver.lead.settings = replace(SETTINGS, reduce_bytes_max=100 * RATE_MIN)
+    slow, other, me = driver.ids
+    driver.report(me, 0b1111)
+    driver.reduced(other)
+    driver.reduced(me)
+    while (record := driver.proposed()) is None:
+        report = ProgressReport(index=0, reduced_bytes=int(rate * driver.now_s))
+        driver.lead.progressed(driver.now_s, slow, report)
+        for ignored in (other, PeerID(b"stranger")):
+            claim = ProgressReport(index=0, reduced_bytes=int(RATE_MIN * driver.now_s))
+            driver.lead.progressed(driver.now_s, ignored, claim)
+        driver.pass_time(1.0)
+    assert slow not in record.view
+    assert driver.now_s == removed_s

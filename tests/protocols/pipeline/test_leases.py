@@ -125,3 +125,14 @@ def test_the_number_of_trainers_is_bounded() -> None:
         book.renew(0.0, PeerID(b"sybil%d" % number), 0, 0)
     assert len(book.trainers()) == module.TRAINERS_MAX
     assert book.deal(0.0, CARL, 4, ALL)[0] == 0
+
+
+def test_progress_extends_a_lease_up_to_a_limit() -> None:
+    leases = Leases(1, generation=0, known=True, all_ids=1, grace_s=1.0, lease_s=10.0)
+    slow, idle = PeerID(b"slow"), PeerID(b"idle")
+    leases.renew(0.0, slow, 1, 0)
+    leases.renew(0.0, idle, 0, 0)
+    for now_s in range(0, 111, 5):
+        leases.extend(now_s, 0b11, 100.0)
+        assert leases.deal(now_s, idle, 1, 1)[0] == 0
+    assert leases.deal(111.0, idle, 1, 1)[0] == 1

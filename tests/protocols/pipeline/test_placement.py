@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from murmura.protocols.pipeline.messages import HeldState, JoinWanted
+from murmura.protocols.pipeline.messages import HeldState, JoinWanted, TallyReport, encode_message
 from murmura.protocols.pipeline.placement import MemberStatus, Staffing
 from tests.protocols.pipeline.swarm import members, peer_ids
 
@@ -101,3 +101,21 @@ def test_there_is_one_transfer_at_a_time() -> None:
 
 def test_stages_without_any_copy_are_named() -> None:
     assert staffing("0 1- 2<", stages=4).stateless() == [1, 3]
+
+
+def test_a_spare_that_is_too_small_relieves_a_larger_member() -> None:
+    def rescue(*stages: int) -> object:
+        pairs = zip(members(list(stages)), [(0,), (0, 1), ()], strict=False)
+        statuses = [
+            MemberStatus(m, synced=True, leaving=False, counted=0, fits=f) for m, f in pairs
+        ]
+        return Staffing(statuses, stages=3, step=0).rescue()
+
+    assert rescue(0, 0, 1) == (PEERS[1], 1)
+    assert rescue(0, 1, 1) == (PEERS[2], 2)
+    assert rescue(0, 1) is None
+
+
+def test_a_node_without_limits_sends_what_earlier_releases_accept() -> None:
+    for message in (JoinWanted(1), TallyReport(0, 1, b"")):
+        assert "fits" not in encode_message(message)["body"]

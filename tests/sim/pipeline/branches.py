@@ -11,7 +11,7 @@ from typing import Final
 from tests.sim.engine.subject import Measured
 
 _CORES: Final = Path(__file__).parents[3] / "protocols" / "pipeline"
-_SHELL_ONLY: Final = ("__init__", "calls", "grants", "settings")
+_SHELL_ONLY: Final = ("__init__", "calls", "grants", "progress", "settings")
 """Modules used by the shells alone: the wire form of calls, signatures, the table of the run file."""
 _FROM_DISK: Final = ("companions", "muster", "lost_majority", "restart", "merge")
 """How a run goes on that has lost its members: `tests.sim.restart` walks through these."""

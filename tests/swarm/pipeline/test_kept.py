@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import weakref
+
 import pytest
 import torch
 
 from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.kept import KeptForwards
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 RUN = tiny_run()
@@ -85,3 +88,36 @@ def test_no_more_is_kept_than_there_is_room_for() -> None:
     for key in range(10):
         keeps.forward(X, key=key)
     assert keeps.kept.used_bytes == 2 * one.kept.used_bytes
+
+
+def test_a_saved_view_counts_as_its_storage_and_parameters_do_not() -> None:
+    kept, weight = KeptForwards(PLENTY), torch.nn.Parameter(torch.ones(1000, 10))
+    x = torch.ones(2, 10, requires_grad=True)
+    y = kept.add(0, x, lambda x: (x @ weight.t())[:, :1].sin())
+    assert kept.used_bytes == x.nbytes + 2 * 1000 * 4 + y.nbytes
+
+
+def test_a_measured_forward_is_freed_without_its_backward() -> None:
+    kept = KeptForwards(PLENTY)
+    output = weakref.ref(kept.add(0, torch.ones(2, 3, requires_grad=True), torch.exp))
+    kept.clear()
+    assert output() is None
+
+
+def test_a_stage_that_runs_out_of_memory_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    tight, ample = stages()
+    grad_y = torch.ones_like(tight.forward(X, key="other"))
+    forward = tight.module.forward
+
+    def limited(x: torch.Tensor) -> object:
+        if tight.kept.used_bytes or len(x) > 1:
+            raise torch.OutOfMemoryError
+        return forward(x)
+
+    monkeypatch.setattr(tight.module, "forward", limited)
+    tight.retrying(lambda: tight.backward(X, grad_y, count=True))
+    ample.backward(X, grad_y, count=True)
+    assert tight.counted == 1
+    torch.testing.assert_close(tight.gradient(), ample.gradient())
+    with pytest.raises(torch.OutOfMemoryError):
+        tight.retrying(lambda: limited(X))
