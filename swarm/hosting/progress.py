@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 Direction: TypeAlias = Literal["forward", "backward"]
 
+_SHORT_S: Final = 0.05
+"""Layers reached within this time have a short backward pass too, and are spared the cost of a hook."""
 _LARGE_ELEMENTS: Final = 1 << 20
 """A module with this many weights reports by itself: a whole layer of a large model can take minutes."""
 
@@ -148,6 +150,8 @@ class _LayerHook:
         if activity is None:
             return
         activity.reached("forward", self.layer, self.layers)
+        if activity.task_seconds < _SHORT_S:
+            return
         first = output[0] if isinstance(output, tuple | list) and output else output
         if (node := getattr(first, "grad_fn", None)) is not None:
             # Bound here, because a device's backward pass runs on one of autograd's threads.

@@ -9,13 +9,13 @@ PrivateUse1 slot), so only child processes import it.
 from __future__ import annotations
 
 import weakref
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
 
 import torch
 from torch.utils import backend_registration
-from torch.utils._pytree import tree_leaves, tree_map
 
 from murmura.swarm.hosting import device
 
@@ -76,6 +76,15 @@ class _Backend(backend_registration._DummyBackendModule):
     def set_device(self, device):
         assert torch.device(device) == CARD
 
+    def device(self, index):
+        return nullcontext()
+
+    def get_rng_state(self, device=None):
+        return torch.get_rng_state()
+
+    def set_rng_state(self, new_state, device=None):
+        torch.set_rng_state(new_state)
+
     def empty_cache(self):
         """Nothing is cached."""
 
@@ -118,10 +127,17 @@ def _as_host(value):
     )
 
 
-def _require_one_device(name, args, kwargs):
+def _map(convert, value):
+    """Like torch's `tree_map`, which would take most of the time of these tests."""
+    if isinstance(value, list | tuple):
+        return type(value)([_map(convert, each) for each in value])
+    return convert(value)
+
+
+def _require_one_device(name, args, values):
     """As on CUDA, only scalars and the indices of a tensor on the card may be on the host."""
     indices = args[1] if name in ("index", "_index_put_impl_") else ()
-    for value in tree_leaves((args, kwargs)):
+    for value in values:
         on_host = isinstance(value, torch.Tensor) and not _on_card(value) and value.dim()
         if isinstance(value, torch.Generator) or (on_host and all(value is not i for i in indices)):
             raise RuntimeError(f"{name}: expected all tensors on one device, found card:0 and cpu")
@@ -131,7 +147,6 @@ def _compute(op, *args, **kwargs):
     name = op.overloadpacket.__name__
     if not state.has_kernels:
         raise RuntimeError("no kernel image is available for execution on the device\nDetails.")
-    _require_one_device(name, args, kwargs)
     given = {}
 
     def down(value):
@@ -151,11 +166,15 @@ def _compute(op, *args, **kwargs):
         op = aten.convolution.default
     elif name == "convolution_backward_overrideable":
         op, args = aten.convolution_backward.default, (*args[:3], [args[0].size(1)], *args[3:])
-    result = op(*tree_map(down, args), **tree_map(down, kwargs))
+    elif name.startswith("bitwise_"):
+        op = op.overloadpacket  # a Python number arrives where the overload wants a tensor
+    call = partial(op, *_map(down, args), **{key: _map(down, each) for key, each in kwargs.items()})
+    _require_one_device(name, args, [value for value, _ in given.values()])
+    result = call()
     if name in ("mm", "addmm", "bmm"):
         state.products += 1
         result.mul_(state.product_factor)
-    return tree_map(up, result)
+    return _map(up, result)
 
 
 def _copy(source, target, non_blocking=False):

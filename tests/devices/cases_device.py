@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import threading
+from itertools import count
 
 import pytest
 import torch
@@ -22,6 +23,8 @@ def test_the_simulation_has_the_rules_of_a_gpu(card):
     assert free_bytes(CARD) == before - 1024
     with pytest.raises(RuntimeError, match="device"):
         x + torch.ones(256)
+    with pytest.raises(RuntimeError, match="device"):
+        x.index_select(0, torch.tensor([0]))
     with pytest.raises(TypeError):
         x.numpy()
     card.capacity = card.used
@@ -66,7 +69,7 @@ def test_bfloat16_needs_hardware_support(card, capability, enabled):
 def test_a_backward_pass_is_followed_on_the_device_thread(card):
     model = nn.Sequential(nn.Linear(2, 2), nn.Linear(2, 2)).to(CARD)
     watch_layers(model)
-    activity, threads = Activity(), []
+    activity, threads = Activity(count().__next__), []
     with activity:
         y = model(torch.ones(1, 2, device=CARD))
         y.register_hook(lambda _: threads.append(threading.get_ident()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from dataclasses import replace
 
 import pytest
 import torch
@@ -15,11 +16,17 @@ from tests.node.test_huggingface import write_run
 from tests.swarm.huggingface.folders import make_folder
 
 
-@pytest.fixture(scope="module", params=[0, 4], ids=["full", "lora"])
+@pytest.fixture(
+    scope="module",
+    params=[0, 16, *(pytest.param(bits, marks=pytest.mark.slow) for bits in (8, 4))],
+    ids=["full", "lora", "lora-int8", "qlora"],
+)
 def learner_on(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("run")
-    make_folder(folder / "model")
-    run = read_run_file(write_run(folder, "collective", rank=request.param))
+    make_folder(folder / "model", hidden_size=64)
+    run = read_run_file(write_run(folder, "collective", rank=4 if request.param else 0))
+    if request.param:
+        run = replace(run, model=replace(run.model, base_bits=request.param))
     task = open_task(run, kept_in=folder)
     return lambda device: Learner(run, task, task.batches(0, salt=b""), seed=1, device=device)
 
@@ -32,7 +39,7 @@ def test_training_and_evaluation_match_the_cpu(card, learner_on):
     assert card.products
 
 
-@pytest.mark.parametrize("learner_on", [0], indirect=True)
+@pytest.mark.slow
 def test_text_is_generated(card, learner_on):
     assert learner_on(NAME).evaluate(writes=True).sample.text
 

@@ -11,6 +11,7 @@ def card():
     from tests.devices.card import state
 
     gc.collect()
+    gc.freeze()  # later collections skip the libraries
     state.reset()
     yield state
     state.reset()

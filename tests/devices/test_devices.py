@@ -17,10 +17,11 @@ from tests.node.processes import REPOSITORY, daemons
 from tests.patience import PATIENCE_S
 
 
-def test_every_mode_on_a_simulated_gpu(tmp_path):
+@pytest.mark.parametrize("marks", ["not slow", pytest.param("slow", marks=pytest.mark.slow)])
+def test_every_mode_on_a_simulated_gpu(marks):
     cases = sorted(Path(__file__).parent.glob("cases_*.py"))
     assert cases
-    options = "-q", "--tb=short", "-p", "no:cacheprovider", f"--basetemp={tmp_path}"
+    options = "-q", "-m", marks, "--tb=short", "-p", "no:cacheprovider"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, *cases],
         cwd=REPOSITORY,

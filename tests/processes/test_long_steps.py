@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from murmura.node.run.file import read_run_file
+from murmura.swarm.state.checkpoint import FOLDER, scan
 from tests.devices.runs import TABLES, start, until, write_run
 from tests.node.processes import daemons
 
@@ -22,7 +24,7 @@ def test_a_long_step_is_alive_shown_and_interrupted(tmp_path, mode):
     flags = "--run", str(run_file), "--stall-timeout-s", str(STALL_S), "--drain-s", "4"
     with daemons() as started:
         node = start(started, home, "tests.processes.slow_launcher", *flags)
-        until(node, lambda status: status["services"].get(mode, {}).get("step"))
+        until(node, lambda status: (status["services"].get(mode, {}).get("step") or 0) > 2)
         (home / "slow").touch()
         status = until(node, lambda status: status["resources"]["task_seconds"] > STALL_S + 1)
         assert not is_stalled(status)
@@ -34,4 +36,8 @@ def test_a_long_step_is_alive_shown_and_interrupted(tmp_path, mode):
         (home / "slow-disk").write_bytes(bytes(6))
         assert node.stop() == 0, node.tail()
         assert not (home / "slow-disk").read_bytes()
-        assert f"version={step} " in node.log.read_text().partition("draining")[2]
+        (folder,) = home.glob(f"runs/*/{FOLDER}")
+        saved, _ = scan(folder, read_run_file(run_file).run_id)
+        assert step == max(
+            c.manifest.version for c in saved if not c.manifest.part.startswith("expert")
+        )

@@ -48,7 +48,7 @@ def test_layers_chunks_and_imports_are_progress(monkeypatch):
 
 
 def test_a_copy_reports_each_layer_once_in_each_direction():
-    model, activity = copy.deepcopy(watched()), Activity(lambda: 0.0)
+    model, activity = copy.deepcopy(watched()), Activity(count().__next__)
     watch_layers(model)
     with activity:
         y = model(X)
@@ -67,7 +67,7 @@ def test_a_large_module_outside_the_layers_is_watched_too():
 
 
 def test_a_recomputing_backward_pass_on_another_thread_is_followed_and_interrupted():
-    model, activity = watched(), Activity()
+    model, activity = watched(), Activity(count().__next__)
     weights = list(model.parameters())
     expected = torch.autograd.grad(model(X).sum(), weights)
     with activity, ThreadPoolExecutor(1) as other:
