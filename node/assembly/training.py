@@ -18,12 +18,19 @@ from murmura.node.assembly.helping import Helper, is_to_begin
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_files import RunFiles
 from murmura.node.errors import NodeError
+from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
 from murmura.node.modes import build_mode
 from murmura.node.run.export_options import check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
 from murmura.node.run.file_places import remember_model_folder, text_from_members, with_model_folder
-from murmura.node.run.forecast import check_fits, fitting_stages, forecasts, room_for_activations
+from murmura.node.run.forecast import (
+    check_fits,
+    fitting_stages,
+    forecasts,
+    heap_target_bytes,
+    room_for_activations,
+)
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Service
@@ -188,6 +195,8 @@ class TrainingService:
             trio.open_nursery() as nursery,
         ):
             self._resources = resources
+            if (target := heap_target_bytes(node.run, node.config)) is not None:
+                nursery.start_soon(trim_above, target)
             try:
                 await self._files.fetch(resources.codec)
                 nursery.start_soon(self._files.give)

@@ -19,6 +19,7 @@ from murmura.swarm.mode_info import Forecast
 
 PROGRAM_BYTES: Final = 500 << 20
 """Of a node with torch, p2pd and the DHT, before it has a model."""
+_CHILDREN_BYTES: Final = 150 << 20
 _TRANSFORMERS_BYTES: Final = 300 << 20
 _SMALL_BYTES: Final = 128 << 20
 """A smaller part is never the reason that a node does not fit."""
@@ -156,6 +157,15 @@ def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
     parts = [part for part in _candidates(spec, config) if _fits(spec, part, machine)]
     taken = max((_need(spec, p, machine, 0).host_bytes for p in parts), default=program_bytes(spec))
     return max(0, memory_free_bytes(config) - taken) // 2
+
+
+def heap_target_bytes(spec: RunSpec, config: NodeConfig) -> int | None:
+    """Return the size above which the daemon should trim its heap; None if the model is small."""
+    machine = _machine(config, memory_free_bytes(config))
+    parts = [part for part in _candidates(spec, config) if _least_bytes(part) >= _SMALL_BYTES]
+    return min(
+        (peak(spec, part, machine).host_bytes - _CHILDREN_BYTES for part in parts), default=None
+    )
 
 
 def _candidates(spec: RunSpec, config: NodeConfig) -> list[Forecast]:

@@ -1,6 +1,6 @@
 """AdamW with its moments stored in 8 bits, in blocks that share a scale (arXiv:2110.02861).
 
-The code of a value is a root of its ratio to the block's largest value, which keeps small values
+The code of a value is the fourth root of its ratio to the block's largest value, which keeps small values
 accurate. Only exactly rounded operations are used, so pipeline replicas remain bit-identical.
 """
 
@@ -63,16 +63,17 @@ class _Moment:
 
     def read(self, span: slice) -> Tensor:
         roots = _blocks(self.codes[span].to(self.scales.dtype)).div_(self._high)
-        values = roots.abs().mul_(roots).mul_(self._scales_of(span))
+        values = roots.square().square_().copysign_(roots).mul_(self._scales_of(span))
         return values.view(-1)[: span.stop - span.start]
 
     def write(self, span: slice, values: Tensor, dither: float) -> None:
         sizes = _blocks(values).abs()
         scales = self._scales_of(span).copy_(sizes.amax(dim=1, keepdim=True))
-        sizes.div_(scales.clamp(min=torch.finfo(sizes.dtype).tiny)).mul_(self._high**2)
+        sizes.div_(scales.clamp(min=torch.finfo(sizes.dtype).tiny)).mul_(self._high**4)
         # The dither is a share of the gap between two codes' values, so that it adds no bias.
-        gaps = sizes.sqrt().floor_().mul_(2).add_(1)
-        codes = sizes.add_(gaps.mul_(dither)).sqrt_().floor_().clamp_(self._low, self._high)
+        below = sizes.sqrt().sqrt_().floor_()
+        gaps = (below + 1).square_().square_().sub_(below.square_().square_())
+        codes = sizes.add_(gaps.mul_(dither)).sqrt_().sqrt_().floor_().clamp_(self._low, self._high)
         self.codes[span] = codes.view(-1)[: len(values)].copysign_(values)
 
     def _scales_of(self, span: slice) -> Tensor:

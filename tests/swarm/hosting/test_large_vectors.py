@@ -48,11 +48,11 @@ def test_8_bit_moments_follow_adamw_with_a_quarter_of_the_state():
 def test_a_parameter_without_gradients_comes_to_rest_with_8_bit_moments():
     model = hosted(EIGHT_BITS)
     gradient, positions = torch.ones_like(model.flat), []
-    for step in range(150):
+    for step in range(300):
         gradient[0] = step < 10
         model.apply(gradient, rate=0.01)
         positions.append(float(model.flat[0]))
-    assert positions[0] > positions[120] == positions[-1]
+    assert positions[0] > positions[250] == positions[-1]
 
 
 def test_the_norm_of_a_long_vector_is_accurate():
