@@ -374,7 +374,7 @@ def _within_memory(expert: Expert, compute: Callable[..., Tensor], *inputs: Tens
     hosted, total = expert.hosted, len(inputs[0])
     rows = min(total, expert.rows_max or total)
     while True:
-        parts = zip(*(tensor.split(rows) for tensor in inputs), strict=True)
+        parts = zip(*(torch.split(tensor, rows) for tensor in inputs), strict=True)
         try:
             results = [compute(*(each.to(hosted.device) for each in part)).cpu() for part in parts]
         except torch.OutOfMemoryError:

@@ -18,7 +18,7 @@ _MODEL: Final = re.compile(r"^Model:\s*(\S.*)$", re.MULTILINE)
 _BUILT_FOR: Final = re.compile(r"^(cuda|hip)\b.*=\s*['\"]", re.MULTILINE)
 _CHECK: Final = (sys.executable, "-P", "-m", "murmura.node.doctor.gpu_check")
 _CHECK_S: Final = 120.0
-HINT: Final = "install a driver and a PyTorch build that support this GPU (see pytorch.org), or use --device cpu"
+HINT: Final = "install a driver and a PyTorch build that support this GPU (see pytorch.org), or use `murmura run --device cpu`"
 
 
 def find_gpus(driver: Path = _DRIVER, torch_version: str | None = None) -> Finding:

@@ -77,7 +77,7 @@ def check_device(device: str) -> float:
     return error
 
 
-@torch.enable_grad()  # type: ignore[no-untyped-call]
+@torch.enable_grad()
 def _trial(device: torch.device) -> list[Tensor]:
     """Return the output and gradients of a one-layer language model, in the precision of training."""
     functional, width = nn.functional, 64

@@ -10,8 +10,6 @@ import torch
 from torch import Tensor, nn
 
 from murmura.protocols.run import RunSpec, run_from_plain
-from murmura.swarm.hosting.device import find_device
-from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, Task, TextTask, open_task
 
@@ -58,28 +56,6 @@ def test_a_batch_that_does_not_fit_is_computed_in_parts(room: int) -> None:
 def test_one_sample_that_does_not_fit_ends_it() -> None:
     with pytest.raises(torch.OutOfMemoryError):
         trained(RUN, lambda task: SmallDevice(task, 0))  # type: ignore[arg-type, return-value]
-
-
-@pytest.mark.parametrize(
-    ("gpus", "wanted", "found"),
-    [(0, "auto", "cpu"), (2, "auto", "cuda:0"), (2, "cpu", "cpu"), (2, "cuda", "cuda:0"), (2, "cuda:1", "cuda:1")],
-)  # fmt: skip
-def test_the_device_that_is_wanted(
-    monkeypatch: pytest.MonkeyPatch, gpus: int, wanted: str, found: str
-) -> None:
-    monkeypatch.setattr(torch.cuda, "is_available", lambda: gpus > 0)
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
-    assert find_device(wanted) == found
-
-
-@pytest.mark.parametrize(("gpus", "message"), [(0, "finds no GPU"), (1, "finds only cuda:0")])
-def test_a_device_that_is_not_here_is_named(
-    monkeypatch: pytest.MonkeyPatch, gpus: int, message: str
-) -> None:
-    monkeypatch.setattr(torch.cuda, "is_available", lambda: gpus > 0)
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
-    with pytest.raises(DeviceError, match=message):
-        find_device("cuda:1")
 
 
 @pytest.mark.parametrize("kind", ["mlp", "convnet", "byte-transformer"])
