@@ -33,7 +33,16 @@ class WatchedNode(LocalNode):
     def __init__(self, state_dir: Path, *flags: str) -> None:
         with socket.create_server(("127.0.0.1", 0)) as unused:
             self._address = f"127.0.0.1:{unused.getsockname()[1]}"
-        usual = ("--device", "cpu", "--nice", "0", "--notices", "off", "--http", self._address)
+        usual = (
+            "--device",
+            "cpu",
+            "--nice",
+            "0",
+            "--notices",
+            "off",
+            "--http-listen",
+            self._address,
+        )
         super().__init__(state_dir, *usual, *flags)
         self.peak_bytes = self.probes = self.failed_probes = 0
         self._closed = threading.Event()
