@@ -66,6 +66,7 @@ from murmura.swarm.averaging.notary import Notary
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.finite import is_finite
 
@@ -281,7 +282,7 @@ class Averager:
         if key in self._wanted:
             raise LocalProtocolError(f"a round of {key} is wanted here already")
         tools = self._tools
-        if not await tools.codec_thread.run_own(is_finite, vector.detach()):
+        if not await tools.codec_thread.run_own(lambda: all(map(is_finite, spool.blocks(vector)))):
             raise NotFiniteError(version)
         layout = layout_of(vector.numel(), tools.codec, tools.chunk_elements, common=common)
         wanted = self._wanted[key] = _Wanted(vector.detach(), version, self._usable(spare, vector))

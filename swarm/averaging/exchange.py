@@ -298,6 +298,7 @@ class Exchange:
             into = _places(tools.codec, span)
         call = ChunkCall(self.effect.round_id, self.effect.exchange, chunk)
         signature, answer = await self._ask(peer, call, encoded, into)
+        spool.release(numbers)
         if signature is not None:
             self._signatures[part] = signature
         self._count.sent += _size(encoded)
@@ -403,6 +404,7 @@ class Exchange:
             torch.mul(next(vectors), self._shares[0], out=total)
             for values, share in zip(vectors, self._shares[1:], strict=True):
                 total.add_(values, alpha=share)
+        spool.release(self._vector[span])
         codec = codec_of_means(codec)
         encoded = codec.encode(total)
         if self._values is not None and not codec.direct:

@@ -60,6 +60,7 @@ class Holder:
     Args:
       learner: with the run's initial parameters, which are the outer ones of all peers.
       folder: where large temporary vectors are spooled.
+      room_bytes: spare memory. An outer gradient that exceeds it is spooled too, at the cost of a write per round.
     """
 
     def __init__(
@@ -68,8 +69,10 @@ class Holder:
         spec: CollectiveSpec,
         method: type[OuterMethod] = Outer,
         folder: Path | None = None,
+        room_bytes: int | None = None,
     ) -> None:
         self._folder = folder
+        self._room_bytes = room_bytes
         named = [(name, parameter.numel()) for name, parameter in learner.named_parameters()]
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
@@ -125,7 +128,8 @@ class Holder:
 
     def difference(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""
-        return self.outer.difference(self.learner.flat, fragment)
+        fits = self._room_bytes is None or 4 * self.fragments.size(fragment) <= self._room_bytes
+        return self.outer.difference(self.learner.flat, fragment, None if fits else self._folder)
 
     def propose(self, fragment: int) -> Tensor:
         """Return this peer's contribution to a round. Raises NonFiniteError."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
 
 import torch
 from torch import Tensor
@@ -30,7 +31,7 @@ class OuterMethod(ABC):
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         self.fragments = fragments
         self._spec = spec
-        self.parameters = parameters.detach().to("cpu", torch.float32, copy=True)  # (n,)
+        self.parameters = spool.clone(parameters, None).float()  # (n,)
         self._statistics: Tensor | None = None
 
     def vectors(self) -> dict[str, Tensor]:
@@ -67,14 +68,14 @@ class OuterMethod(ABC):
             self._statistics[piece.start : piece.end] = piece.name in names
 
     @torch.no_grad()
-    def difference(self, local: Tensor, fragment: int) -> Tensor:
+    def difference(self, local: Tensor, fragment: int, folder: Path | None = None) -> Tensor:
         """Return the outer gradient: how far a peer's own parameters (n,) have come, outer minus local, (size,).
 
-        Raises NonFiniteError.
+        A large one is spooled in `folder`, if given. Raises NonFiniteError.
         """
-        difference = torch.empty(self.fragments.size(fragment), dtype=self.parameters.dtype)
+        difference = spool.empty(self.fragments.size(fragment), self.parameters.dtype, folder)
         for span in self.fragments.spans(fragment):
-            self._difference(local, fragment, span, difference[span])
+            spool.release(self._difference(local, fragment, span, difference[span]))
         return difference
 
     @torch.no_grad()
@@ -84,6 +85,7 @@ class OuterMethod(ABC):
         """Return the outer gradient minus an earlier one, which `out` may be. Raises NonFiniteError."""
         for span in self.fragments.spans(fragment):
             torch.sub(self._difference(local, fragment, span), earlier[span], out=out[span])
+            spool.release(earlier[span])
             spool.release(out[span])
         return out
 
@@ -140,6 +142,7 @@ class OuterMethod(ABC):
             moved = state["parameters"][span] - read(self.parameters, fragment, span)
             if counted is not None:
                 moved += counted[span]
+                spool.release(counted[span])
             own = read(local, fragment, span) + moved.to(local.device)
             return own, *(state[name][span] for name in vectors)
 

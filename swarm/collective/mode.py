@@ -78,7 +78,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             learner = self._build_learner(task, batches, self._run.seed, device, room_bytes)
             if self._run.security.verify:
                 return VerifiedHolder(learner, self._spec, self._run, task, self._context.me)
-            return Holder(learner, self._spec, folder=self._context.folder)
+            return Holder(learner, self._spec, folder=self._context.folder, room_bytes=room_bytes)
 
         holder = await compute.run_own(build)
         resumed = self._kept = await self._resume(holder, resources)

@@ -15,12 +15,15 @@ from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.layout import Fragments as Fragments
 from murmura.swarm.collective.layout import Layout as Layout
 from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.hosting import spool
 
 
 class Outer(OuterMethod):
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         super().__init__(spec, fragments, parameters)
-        self.momentum = torch.zeros_like(self.parameters)  # (n,)
+        self.momentum = torch.empty_like(self.parameters)  # (n,)
+        for block in spool.blocks(self.momentum):  # reports progress
+            block.zero_()
 
     def vectors(self) -> dict[str, Tensor]:
         return super().vectors() | {"momentum": self.momentum}
@@ -43,6 +46,7 @@ class Outer(OuterMethod):
             if self._statistics is not None:
                 plain = read(self._statistics, fragment, span)
                 parameters = torch.where(plain, before - block, parameters)
+            spool.release(block)
             return parameters, momentum
 
         self._update(fragment, (self.parameters, self.momentum), stepped)

@@ -51,7 +51,7 @@ class Models:
         """By sequence: the newest, and those that pushes still read."""
         self._newest = 0
         self._readers: dict[int, int] = {}
-        self._base = learner.flat.detach().to("cpu", copy=True)
+        self._base = spool.clone(learner.flat, None)
         """Our model as it was pushed last, and averaged since; at first the initial one."""
         self._good: Tensor | None = None
         """The newest snapshot: what a roll-back returns to."""
@@ -60,7 +60,7 @@ class Models:
 
     def copy(self) -> Tensor | None:
         """Return a copy of the model; None when it is not finite, by the measure that neighbours apply to it."""
-        copied = self.learner.flat.detach().to("cpu", copy=True)
+        copied = spool.clone(self.learner.flat, None)
         if not moments(copied, self.table).finite:
             return None
         self._base.copy_(copied)

@@ -110,9 +110,10 @@ def release(tensor: Tensor) -> None:
 @torch.no_grad()
 def copy_into(target: Tensor, source: Tensor) -> None:
     """Copy between tensors of the same shape, either of which may be spooled."""
-    if not _addresses or not target.is_contiguous():
+    if target.numel() <= BLOCK_ELEMENTS or not target.is_contiguous():
         target.copy_(source)
         release(source)
+        release(target)
         advance()
         return
     for place, block in zip(blocks(target), blocks(source), strict=True):

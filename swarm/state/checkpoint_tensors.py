@@ -43,7 +43,7 @@ from murmura.swarm.state.snapshot import Packed
 from murmura.swarm.state.tensor_file import header_of
 from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, spec_of
 
-_UNSYNCED_BYTES_MAX: Final = 512 << 20
+_UNSYNCED_BYTES_MAX: Final = 128 << 20
 """A single sync of many gigabytes would look like a hang."""
 
 

@@ -9,8 +9,9 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
 
-_SHARED_VECTORS: Final = {"collective": 2.5, "gossip": 4.0}
-"""On the host: the outer state or gossip's snapshots, and the buffers of an exchange."""
+_SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0}
+"""On the host. Collective: the outer state and an encoded mean; the outer gradient takes memory
+only if there is room. Gossip: the base, two snapshots and one neighbour's model."""
 
 
 def trained_numbers(run: RunSpec) -> int:

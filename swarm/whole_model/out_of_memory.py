@@ -8,7 +8,7 @@ from typing import Final
 import torch
 
 _SMALLER_RUN: Final = (
-    "A new run needs less with --lora, model.base_bits = 4, optimizer.state_bits = 8,"
+    "A new run needs less with LoRA, model.base_bits = 4, optimizer.state_bits = 8,"
     " a shorter context or pipeline stages"
 )
 
@@ -16,7 +16,10 @@ _SMALLER_RUN: Final = (
 def memory_problem(error: Exception, activity: str) -> str | None:
     """Return the text for the status, or None if the error is not a lack of memory."""
     if isinstance(error, torch.OutOfMemoryError):
-        where, advice = "GPU", "Stop other programs that use it and restart, or use --device cpu"
+        where, advice = (
+            "GPU",
+            "Stop other programs that use it and restart, or use `murmura run --device cpu`",
+        )
     elif (
         isinstance(error, MemoryError)
         or (isinstance(error, OSError) and error.errno == errno.ENOMEM)
