@@ -111,7 +111,11 @@ class MoeMode:
         self._initial: InitialState | None = None
         """What a run with `[start]` begins from, as far as it is here."""
         self._own = OwnModel(
-            context.keeper, TRUNK, steps=context.run.training.steps, unix_s=context.unix_s
+            context.keeper,
+            TRUNK,
+            steps=context.run.training.steps,
+            unix_s=context.unix_s,
+            amended=context.run.amendment is not None,
         )
         self._device = "cpu"
         self._resources: Resources | None = None

@@ -173,6 +173,8 @@ class ModeInfo:
     that has its settings under the mode's name. Raises swarm.state.export.ExportError. Empty: it is the run's model as it is."""
     checkpoint_parts: Callable[[RunSpec], tuple[str, ...]] = lambda run: ()
     """The parts of a whole checkpoint, which `[start]` can name; () in a mode that does not know it."""
+    history_files: tuple[str, ...] = ()
+    """Patterns in the run's folder, besides checkpoints, that an amendment makes obsolete."""
     is_whole: Callable[[str, bytes], bool] = lambda part, note: False
     """Whether a checkpoint, by its part's name and its note, is the best model that there is, all of it."""
     stored_model: str = ""

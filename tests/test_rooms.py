@@ -39,6 +39,7 @@ STANDS_ON = {
 """Modes that use another one, each with its reason."""
 
 KNOWS_MODES = {
+    "node/run/fitting.py": "a model that fits no single machine is split into pipeline stages",
     "node/modes.py": "the registry: one line per mode",
     "node/script/experts.py": "servers and layers of the Python API are a mode's",
     "node/script/optimizer.py": "a strategy of the Python API is a mode's table",

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import trio
 
+from murmura.node.amendments.service import Amendments, amendments_of
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.status import SCHEMA_VERSION, build_status
 from murmura.node.control.server import Handler, Params
@@ -44,6 +45,9 @@ def command_table(node: Node) -> dict[str, Handler]:
         "pardon": commands.pardon,
         "guests": commands.guests,
         "admit": commands.admit,
+        "resolve": commands.resolve,
+        "amended": commands.amended,
+        "gather": commands.gather,
     }
 
 
@@ -199,6 +203,7 @@ class _Commands:
             "schema_version": SCHEMA_VERSION,
             "owner": None if owner is None else str(owner),
             "guests": [self._named(peer) for peer in node.guests.peers],
+            "amended": node.guests.access.allowlist is not None,
             "knocking": [self._named(peer) for peer in node.guests.knocking],
         }
 
@@ -206,6 +211,28 @@ class _Commands:
         peer = await self._peer(params)
         self._node.guests.admit(peer, remove=bool(params.get("remove")))
         return {"schema_version": SCHEMA_VERSION, "peer_id": str(peer)}
+
+    async def resolve(self, params: Params) -> dict[str, Any]:
+        return self._named(await self._peer(params))
+
+    async def amended(self, params: Params) -> dict[str, Any]:
+        """Load the amendment that `murmura amend` has stored."""
+        self._amendments.reload()
+        return self._amendments.status()
+
+    async def gather(self, params: Params) -> dict[str, Any]:
+        """Download other members' checkpoints of a step into a directory."""
+        step, into = params.get("step"), Path(str(params.get("into")))
+        if not isinstance(step, int) or not into.is_absolute():
+            raise ControlError("bad-params", "gather needs a step and an absolute path")
+        await self._amendments.gathering.gather(str(params.get("phase")), step, into)
+        return {}
+
+    @property
+    def _amendments(self) -> Amendments:
+        if (service := amendments_of(self._node)) is None:
+            raise ControlError("not-now", "this node is not in a run with an owner key")
+        return service
 
     def _named(self, peer: PeerID) -> dict[str, Any]:
         return {"peer_id": str(peer), "name": self._node.names.get(peer)}
@@ -215,6 +242,7 @@ class _Commands:
         text = str(params.get("peer", ""))
         unheard = [ban.peer for ban in self._node.banning.live()]
         unheard += [*self._node.guests.knocking, *self._node.guests.peers]
+        unheard += [*self._node.guests.access.banned, *(self._node.guests.access.allowlist or ())]
         known = {*self._node.names, *unheard, *await self._node.host.peers()}
         found = [p for p in known if text in (str(p), p.short, self._node.names.get(p))]
         if len(found) == 1:

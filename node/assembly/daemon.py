@@ -16,11 +16,14 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NoReturn, TypeAlias
 
 import trio
 
+from murmura.node.amendments.service import follow_amendments
+from murmura.node.amendments.store import Store
+from murmura.node.amendments.text import with_amended_text
 from murmura.node.assembly import terminal
 from murmura.node.assembly.commands import command_table
 from murmura.node.assembly.connections import Connections
@@ -57,13 +60,14 @@ from murmura.node.life.pausing import PausingService
 from murmura.node.life.state import NodeLife
 from murmura.node.p2pd.relay import Relay
 from murmura.node.run.checkpoints import Checkpoints
-from murmura.node.run.file import memory_max_bytes
+from murmura.node.run.file import data_place, memory_max_bytes, written_pattern
 from murmura.node.run.last_run import keep_last_run
 from murmura.node.run.membership import Membership, resolve
 from murmura.node.security.banning import Banning
 from murmura.node.security.guests import Guests
 from murmura.node.security.hearing import HeardDirectory, HeardHost
 from murmura.node.services import ServiceGroup
+from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.notices import ADDRESS
 from murmura.protocols.replies import Hello
@@ -90,6 +94,8 @@ class Startup:
     membership: Membership
     descriptors_max: int
     new_epoch: bool = False
+    data_place: str = ""
+    access: Access = field(default_factory=Access)
 
 
 def run_daemon(effective: Effective, *, new_epoch: bool = False) -> None:
@@ -129,16 +135,30 @@ def prepared(
         identity = Identity.load_or_create(paths.identity)
         write_atomically(paths.socket_note, os.fsencode(paths.socket))
         try:
-            yield Startup(
+            startup = Startup(
                 effective=effective,
                 identity=identity,
                 membership=resolve(config, paths, identity.peer_id, run=run),
                 descriptors_max=raise_descriptor_limit(),
                 new_epoch=new_epoch,
+                data_place=data_place(config) or written_pattern(config),
             )
+            yield _amended(startup)
         finally:
             paths.socket.unlink(missing_ok=True)
             paths.socket_note.unlink(missing_ok=True)
+
+
+def _amended(startup: Startup) -> Startup:
+    """Apply the run's stored amendments. Raises NodeError."""
+    membership, effective = startup.membership, startup.effective
+    if membership.spec is None or not membership.spec.security.owner_key:
+        return startup
+    store = Store(membership.folder, membership.spec)
+    store.enter_scheduled()
+    membership.amend(store.active().run)
+    effective = replace(effective, config=with_amended_text(effective.config, store))
+    return replace(startup, effective=effective, access=store.newest().access)
 
 
 async def serve(
@@ -225,6 +245,7 @@ def assemble(startup: Startup, life: NodeLife, network: Network, rng: random.Ran
     banning = Banning(startup.effective.paths.state_dir, network.host, network.unix_s)
     not_banned = HeardHost(network.host, banning.is_banned)
     guests = Guests(membership, startup.identity, not_banned, guard, rates)
+    guests.access = startup.access
 
     def is_unheard(peer: PeerID) -> bool:
         return banning.is_banned(peer) or guests.refuses(peer)
@@ -268,6 +289,7 @@ def assemble(startup: Startup, life: NodeLife, network: Network, rng: random.Ran
         memory=MemoryLimit(memory_max_bytes(config)),
         descriptors_max=startup.descriptors_max,
         new_epoch=startup.new_epoch,
+        data_place=startup.data_place,
         clock=WallClock(network.unix_s, trio.current_time),
         started_unix_s=network.unix_s(),
         started_s=trio.current_time(),
@@ -331,6 +353,7 @@ async def _work(
                 node.services.keep_running,
                 Notices(cloud, node.life, address=address, guessed=node.config.notices == "auto"),
             )
+        services.start_soon(follow_amendments, node)
         starter = TrainingStarter(node, services, build)
         services.start_soon(node.services.keep_running, starter)
         await node.life.drain_asked.wait()

@@ -97,6 +97,8 @@ class Node:
     """By the wall clock as it was then."""
     started_s: float
     """trio's clock, for durations."""
+    data_place: str = ""
+    """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
     given: GivenFiles = field(default_factory=GivenFiles)
     """Of the run's model and text, what members may have from here."""
     lag: LagMeter = field(default_factory=LagMeter)

@@ -122,7 +122,7 @@ class _Run:
     async def answer(self, incoming: Incoming) -> Answer:
         if self._node.introductions.is_new_to(incoming.peer, trio.current_time()):
             self._node.duplicate.look()  # at the members, to whom we introduce ourselves then
-        spec = self._node.membership.spec
+        spec = self._node.membership.original
         if spec is None:
             raise Refusal("busy", "this node is still joining and has no run file yet", 2.0)
         return Answer(encode(RunReply(canonical=spec.canonical_bytes())))

@@ -13,7 +13,7 @@ import trio
 
 from murmura.node.assembly.node import Node
 from murmura.node.run.file import options_of
-from murmura.node.run.file_places import MODEL, text_from_members, who_gets
+from murmura.node.run.file_places import MODEL, OWN_TEXT, text_from_members, who_gets
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
@@ -52,8 +52,6 @@ _LIST: Final = "model.files"
 """In a run's folder: the list whose hash the run names."""
 _COMING: Final = "model.partial"
 """In a run's folder: the model while it is fetched."""
-_OWN_TEXT: Final = "own-text"
-"""In a run's folder: this machine's own text, in the form in which it is given."""
 
 
 class RunFiles:
@@ -224,7 +222,7 @@ class RunFiles:
                 await node.given.offer(self._text, data.sha256)
             elif private or node.config.share_text:
                 log.info("text: %s", who_gets(data, private=private, shared=True))
-                own = self._folder / _OWN_TEXT
+                own = self._folder / OWN_TEXT
                 if not own.exists() or not await node.given.offer(own, data.sha256):
                     await trio.to_thread.run_sync(self._write_text, own, data)
                     await node.given.offer(own, data.sha256)

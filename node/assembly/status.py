@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import trio
 
+from murmura.node.amendments.service import amendments_of
 from murmura.node.assembly.liveness import alive_problem
 from murmura.node.assembly.node import Node
 from murmura.node.host.limits import descriptors_open
@@ -81,7 +82,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
 
     For status, exit codes and logs. The watchdog asks for less: see node.assembly.liveness.
     """
-    progress = node.progress()
+    progress, amendments = node.progress(), amendments_of(node)
     reasons = [
         reason
         for reason in (
@@ -93,6 +94,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
             node.checkpoints.problem,
             node.banning.problem,
             node.guests.problem,
+            amendments.problem if amendments else None,
         )
         if reason
     ]

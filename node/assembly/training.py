@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from murmura.node.amendments.founding import begins_phase
 from murmura.node.assembly.helping import Helper, is_to_begin
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_files import RunFiles
@@ -34,8 +35,10 @@ from murmura.node.run.forecast import (
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Service
+from murmura.protocols.replies import Hello
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, ScriptExpertsSpec
 from murmura.protocols.validation import best_model_warnings
+from murmura.swarm.calls import Caller
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import Activity
@@ -90,13 +93,18 @@ def _files_of(node: Node, service: str) -> RunFiles:
 
 
 def evidence_of(node: Node) -> EvidenceService:
-    return EvidenceService(
+    """Evidence holds within one phase: after a rewind, honest peers sign the same versions again."""
+    phase, key = node.run.phase_id, node.membership.run_key
+    caller = Caller(
         node.host,
-        node.caller,
-        node.membership.run_id,
-        node.membership.run_key,
-        node.rates,
-        node.banning,
+        hello=Hello(run=phase),
+        run_key=key,
+        guard=node.guard,
+        rates=node.rates,
+        lulls=node.lulls,
+    )
+    return EvidenceService(
+        node.host, caller, phase, key, node.rates, node.banning, owns_caller=True
     )
 
 
@@ -135,6 +143,8 @@ def _options(node: Node) -> NodeOptions:
 
 
 async def _founding(node: Node) -> bool:
+    if node.run.phase_id != node.run.run_id:
+        return await begins_phase(node)
     await node.founding_known.wait()
     return node.membership.first or (node.config.host and await is_to_begin(node))
 
@@ -153,7 +163,7 @@ class TrainingService:
         self._forecasts = forecasts(node.run)
         self._endpoints = Endpoints(
             node.host,
-            node.run.run_id,
+            node.run.phase_id,
             run_key=node.membership.run_key,
             guard=node.guard,
             rates=node.rates,
@@ -180,7 +190,7 @@ class TrainingService:
         async with (
             open_resources(
                 node.host,
-                node.run.run_id,
+                node.run.phase_id,
                 run_key=node.membership.run_key,
                 guard=node.guard,
                 rates=node.rates,

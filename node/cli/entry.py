@@ -20,6 +20,7 @@ _GROUPS: Final = {
     "Train": {
         "run": "Start, join or resume a training run.",
         "new": "Generate a run file for your text.",
+        "amend": "Change a run's length, learning rate, data or members.",
         "demo": "Run a fault-tolerance demo with several local nodes.",
         "pause": "Pause training and free memory.",
         "resume": "Resume a paused node.",
@@ -39,6 +40,7 @@ _GROUPS: Final = {
     },
     "Manage peers": {
         "invite": "Print an invite that lets others join the run.",
+        "owner": "Print or back up the key that signs amendments.",
         "admit": "Show or edit the run's allowlist.",
         "ban": "Ban a peer.",
         "pardon": "Unban a peer.",

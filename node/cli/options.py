@@ -14,6 +14,7 @@ import click
 
 from murmura.node.control.client import ControlClient, open_control
 from murmura.node.host.paths import Paths
+from murmura.protocols.ids import PeerID
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -123,3 +124,21 @@ class MemorySizes(click.ParamType[tuple[int, ...]]):
                 self.fail(f"{text.strip()[:40]!a} is not a size such as 8GB or 1.5GB", param, ctx)
             sizes.append(int(float(found[1]) * 1024 ** (2 + "MGT".index(found[2].upper()))))
         return tuple(sizes)
+
+
+class PeerIdType(click.ParamType[PeerID]):
+    """The full ID of a peer or an owner key."""
+
+    name = "id"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> PeerID:
+        try:
+            peer = PeerID.from_text(str(value).strip())
+            peer.ed25519_public_key()
+        except ValueError:
+            self.fail(
+                f"{str(value)[:80]!a} is not a full ID, which starts with 12D3KooW", param, ctx
+            )
+        return peer

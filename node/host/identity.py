@@ -39,7 +39,7 @@ class Identity:
           FileExistsError: there is an identity already.
         """
         identity = cls(secrets.token_bytes(32))
-        identity._write(path)
+        identity.save(path)
         return identity
 
     @classmethod
@@ -95,7 +95,7 @@ class Identity:
             raise ConfigError(f"the identity file {path} is damaged", hint="restore it from a copy")
         return identity
 
-    def _write(self, path: Path) -> None:
+    def save(self, path: Path) -> None:
         """Write under another name, then link into place: the file is whole or absent, and never overwritten."""
         draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
         raw = _FILE_PREFIX + self._key.private_bytes_raw() + self._peer_id.ed25519_public_key()

@@ -125,7 +125,11 @@ class NodeLife:
 
     def drain_to_pause(self, reason: str, deadline_s: float) -> None:
         """Let go of everything in good order, to start again as a node that rests."""
-        self._handle(DrainAsked(trio.current_time(), f"to pause: {reason}", deadline_s))
+        self.drain_to_restart(f"to pause: {reason}", deadline_s)
+
+    def drain_to_restart(self, reason: str, deadline_s: float) -> None:
+        """Stop gracefully, then start the program again in this process."""
+        self._handle(DrainAsked(trio.current_time(), reason, deadline_s))
         self.starts_again = True
 
     def drained(self) -> None:

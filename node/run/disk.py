@@ -7,7 +7,9 @@ from typing import Final
 
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE
 
-KEPT: Final = (FOLDER, WHOLE, f"{FOLDER}-given-up")
+EARLIER: Final = "earlier"
+"""Has the checkpoints from before an amendment."""
+KEPT: Final = (FOLDER, WHOLE, EARLIER, f"{FOLDER}-given-up")
 """Folders of a run that hold checkpoints."""
 
 

@@ -19,6 +19,8 @@ MODEL: Final = "model"
 """In a run's folder: a link to the volunteer's own model folder, or a folder with what members have sent."""
 TEXT: Final = "text"
 """In a run's folder: the text as members have sent it."""
+OWN_TEXT: Final = "own-text"
+"""In a run's folder: this machine's own text, in the form that members download."""
 
 
 def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:

@@ -127,6 +127,6 @@ class Fitter:
             if besides is None and not any(found):
                 setups = (s for n in counts for s in self._cheaper(replace(free, stages=n)))
                 found.append(self._first(setups))
-        flags = [*(setup.flags for setup in found if setup), "--memory SIZE"]
-        commands = " or ".join(f"`murmura new PATH --model MODEL {each}`" for each in flags)
-        return f"use {commands} for a larger machine"
+        flags = [setup.flags for setup in found if setup]
+        commands = "".join(f"`murmura new PATH --model MODEL {each}`, or " for each in flags)
+        return f"use {commands}`murmura new PATH --model MODEL --memory SIZE` for a larger machine"

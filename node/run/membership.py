@@ -66,6 +66,16 @@ class Membership:
     remembered: list[str] = field(default_factory=list)
     """Addresses that answered lately, the latest first."""
 
+    _original: RunSpec | None = None
+
+    @property
+    def original(self) -> RunSpec | None:
+        """The run without its amendments, whose hash is the run id."""
+        return self._original or self.spec
+
+    def amend(self, run: RunSpec) -> None:
+        self._original, self.spec = self.original, run
+
     def learn(self, canonical: bytes) -> RunSpec:
         """Check and keep the run a peer sent. Raises RemoteProtocolError when it is another one."""
         self.spec = run_from_canonical_bytes_untrusted(canonical, self.run_id)

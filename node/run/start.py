@@ -23,7 +23,7 @@ def start_lines(run: RunSpec, runs: Path) -> list[str]:
       runs: the folder with one folder for each run.
     """
     start = run.start
-    if start is None:
+    if start is None or run.phase_id != run.run_id:
         return []
     lines = [f"begins from step {start.step} of run {start.run[:8]}"]
     before = _run_here(runs / start.run, RunID.from_text(start.run))

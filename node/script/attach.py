@@ -19,6 +19,7 @@ import time
 import weakref
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
@@ -42,6 +43,7 @@ from murmura.node.script.progress import ProgressLine
 from murmura.node.script.schedule import SeekableSchedule, is_step_based
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, ScriptModelSpec
+from murmura.protocols.run.security import SecuritySpec
 from murmura.swarm.learner.attached import AttachedLearner
 from murmura.swarm.learner.consistency import ConsistencyMonitor
 from murmura.swarm.learner.script import WITHOUT_END, NetworkEndedError, ScriptThread
@@ -73,6 +75,7 @@ def attach(
     name: str = "attached",
     state_dir: str | Path | None = None,
     listen: Sequence[str] = ("/ip4/0.0.0.0/tcp/0",),
+    owner_key: str = "",
 ) -> Attachment:
     """Attach an optimizer to a run until `leave()` is called or the program exits.
 
@@ -102,6 +105,8 @@ def attach(
       name: Name of a new run.
       state_dir: Directory that stores the peer's identity. See `murmura.join`.
       listen: Multiaddresses to listen on. See `murmura.join`.
+      owner_key: Public key, from `murmura owner`, that may change a new run's allowlist and bans
+        with `murmura amend`. It is part of the run ID.
 
     Returns:
       An `Attachment` for monitoring and leaving the run.
@@ -126,7 +131,14 @@ def attach(
         swarm = swarm_or_invite.open()
     else:
         swarm = _opened(
-            trained.spec, swarm_or_invite or "", new_strategy, steps, name, listen, state_dir
+            trained.spec,
+            swarm_or_invite or "",
+            new_strategy,
+            steps,
+            name,
+            listen,
+            state_dir,
+            owner_key,
         )
     try:
         learner = trained.learner_in(_run_of(swarm))
@@ -389,9 +401,11 @@ def _opened(
     name: str,
     listen: Sequence[str],
     state_dir: str | Path | None,
+    owner_key: str,
 ) -> Swarm:
     """Open the network for a run that others are in, or for a new one."""
     run = None if invite else attached_run(name, spec, strategy, steps=steps)
+    run = run and replace(run, security=SecuritySpec(owner_key=owner_key))
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))
     if former is not None and former.has_company:  # a cell that is run again goes on with them
         run, invite = None, former.invite

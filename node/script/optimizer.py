@@ -22,6 +22,7 @@ from murmura.node.script.join import Swarm
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec, ScriptDataSpec, ScriptModelSpec, SgdSpec, TrainingSpec
+from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.collective.script import ScriptCollectiveMode
 from murmura.swarm.gossip.script import ScriptGossipMode
@@ -67,7 +68,11 @@ MODES: Final[dict[str, _MakeMode]] = {
 
 
 def script_run(
-    name: str, optimizer: torch.optim.Optimizer, strategy: Strategy | None = None
+    name: str,
+    optimizer: torch.optim.Optimizer,
+    strategy: Strategy | None = None,
+    *,
+    owner_key: str = "",
 ) -> RunSpec:
     """Create a run specification for scripts that use `murmura.Optimizer`.
 
@@ -75,6 +80,8 @@ def script_run(
       name: Name of the run.
       optimizer: Optimizer whose parameter names, shapes and dtypes all peers must match.
       strategy: The averaging strategy. Defaults to gossip.
+      owner_key: Public key, from `murmura owner`, that may change a new run's allowlist and bans
+        with `murmura amend`. It is part of the run ID.
 
     Returns:
       A specification to pass to `murmura.join` as `run`.
@@ -87,6 +94,7 @@ def script_run(
         model=model_spec(optimizer),
         optimizer=SgdSpec(kind="sgd"),  # of no effect: the script brings its own
         training=TrainingSpec(steps=WITHOUT_END, evaluate_every=0),
+        security=SecuritySpec(owner_key=owner_key),
         table=strategy,
     )
 

@@ -64,7 +64,10 @@ class EvidenceService:
         run_key: bytes | None,
         rates: Rates,
         banning: Banning,
+        *,
+        owns_caller: bool = False,
     ) -> None:
+        self._owns_caller = owns_caller
         self._host = host
         self._caller = caller
         self._run = run
@@ -96,6 +99,8 @@ class EvidenceService:
         """Hear, answer and ask until cancelled."""
         await self._endpoints.open({EVIDENCE_SERVICE: Endpoint(self._answer)})
         async with trio.open_nursery() as nursery:
+            if self._owns_caller:
+                await nursery.start(self._caller.run)
             nursery.start_soon(self._hear)
             nursery.start_soon(self._tell)
             nursery.start_soon(self._weigh_again)

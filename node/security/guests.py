@@ -14,6 +14,7 @@ from murmura.node.errors import ControlError
 from murmura.node.host.files import write_atomically
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.membership import Membership
+from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, unpack_untrusted
 from murmura.protocols.guests import GUESTS_MAX, GUESTS_SERVICE, GuestList, Introduction, new_list
@@ -49,7 +50,9 @@ class Guests:
     ) -> None:
         self._membership = membership
         self._signer = signer
-        self._host = host
+        self.host = host
+        self.access = Access()
+        """From amendments. An allowlist there replaces the guest list."""
         self._list: GuestList | None = None
         self._is_read = False
         self._met_s: dict[PeerID, float] = {}
@@ -80,6 +83,8 @@ class Guests:
 
     def refuses(self, peer: PeerID) -> bool:
         """Tell whether a peer may take no part. Who has not seen a list yet goes by its invite."""
+        if self.access.allowlist is not None or peer in self.access.banned:
+            return peer != self._signer.peer_id and self.access.refuses(peer)
         owner = self.owner
         if owner is None or peer in (owner, self._signer.peer_id):
             return False
@@ -92,12 +97,22 @@ class Guests:
         me = self._signer.peer_id
         known = self._known()
         is_in = known is not None and me in known.peers
-        if is_in or me == self.owner or not self._refused_by:
+        is_unused = self._membership.spec is not None and self.owner is None
+        if is_in or is_unused or me == self.owner or not self._refused_by:
             return ""
-        return f"this run is for guests: its owner lets this node in by `murmura admit {me}`"
+        return (
+            f"this run has an allowlist: its owner adds this node with `murmura admit {me}`"
+            " or `murmura amend --allow PEER`"
+        )
 
     def admit(self, peer: PeerID, *, remove: bool = False) -> None:
         """Write a new list. Raises ControlError unless this node is the owner's."""
+        if self.access.allowlist is not None:
+            raise ControlError(
+                "not-now",
+                "this run's allowlist is set by amendments",
+                "use `murmura amend --allow PEER`",
+            )
         if self.owner != self._signer.peer_id:
             who = f"{self.owner} does" if self.owner else "everybody with an invite may take part"
             raise ControlError("not-now", f"this node keeps no guest list: {who}")
@@ -137,7 +152,7 @@ class Guests:
         return {"guests": len(self.peers), "knocking": len(self.knocking)}
 
     async def _meet_all(self) -> None:
-        now_s, peers = trio.current_time(), await self._host.peers()
+        now_s, peers = trio.current_time(), await self.host.peers()
         self._met_s = {peer: met_s for peer, met_s in self._met_s.items() if peer in peers}
         again_s = AGAIN_S if self._known() is not None else 0.0
         async with trio.open_nursery() as nursery:
@@ -158,7 +173,7 @@ class Guests:
         except CALL_FAILURES as error:
             log.debug("not introduced: peer=%s reason=%s", peer, error)
         if self.refuses(peer):
-            await self._host.disconnect(peer)
+            await self.host.disconnect(peer)
 
     async def _answer(self, incoming: Incoming) -> Answer:
         peer = incoming.peer

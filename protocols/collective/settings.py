@@ -27,6 +27,7 @@ class CollectiveSpec:
     """Local steps between averages of outer gradients (DiLoCo, arXiv:2311.08105), by fragments that overlap with training
     (Streaming DiLoCo, arXiv:2501.18512). `training.batch` is what each peer takes per local step."""
 
+    SHARES_STEPS: ClassVar[bool] = True
     CAN_START: ClassVar[bool] = True
     CAN_VERIFY: ClassVar[bool] = True
     ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe")

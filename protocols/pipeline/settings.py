@@ -19,6 +19,7 @@ Activations: TypeAlias = Literal["exact", "bfloat16", "int8"]
 class PipelineSpec:
     """The table as it is written. What follows from it and from `[training]` is a `Pipeline`."""
 
+    SHARES_STEPS: ClassVar[bool] = True
     CAN_START: ClassVar[bool] = True
     ADDED: ClassVar[tuple[str, ...]] = (
         "activations",

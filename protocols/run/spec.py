@@ -6,7 +6,7 @@ import dataclasses
 import hashlib
 import math
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Final, Protocol, TypeVar, runtime_checkable
+from typing import Annotated, Any, ClassVar, Final, Protocol, TypeVar, runtime_checkable
 
 import msgpack
 
@@ -64,10 +64,22 @@ class ChecksRun(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """The amendment from which a run has its settings; see `protocols.amendments`."""
+
+    number: int
+    digest: bytes
+    run_id: RunID
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunSpec(_Common):
     """One run. In the file and in its canonical form the table stands under the mode's name."""
 
+    LOCAL: ClassVar[tuple[str, ...]] = ("amendment",)
+
+    amendment: Revision | None = None
     table: Any = field(default_factory=lambda: TABLES[DEFAULT_MODE]())
     """The mode's own settings, a dataclass of the shape that `protocols.run.tables` has for the mode."""
 
@@ -122,7 +134,22 @@ class RunSpec(_Common):
 
     @property
     def run_id(self) -> RunID:
+        """The hash of the original run. Amendments do not change it."""
+        if self.amendment is not None:
+            return self.amendment.run_id
         return RunID(hashlib.sha256(self.canonical_bytes()).digest())
+
+    @property
+    def shares_steps(self) -> bool:
+        """All peers train one model, so that a step means the same to all of them."""
+        return bool(getattr(self.table, "SHARES_STEPS", False))
+
+    @property
+    def phase_id(self) -> RunID:
+        """Replaces the run id in training traffic, so that peers in different phases never mix."""
+        if self.amendment is not None and self.shares_steps:
+            return RunID(self.amendment.digest)
+        return self.run_id
 
     def canonical_bytes(self) -> bytes:
         """Return the form that is hashed and sent: msgpack with every key present, in the order of the shapes.

@@ -54,6 +54,7 @@ INFO: Final = ModeInfo(
     shares_work=lambda run: bool(run.settings(CollectiveSpec).recipe),
     scaling=scaling,
     nodes_to_start=lambda run: run.settings(CollectiveSpec).peers_to_start,
+    history_files=("signed*",),
     checkpoint_parts=lambda run: (OUTER,),
     is_whole=lambda part, note: part == OWN and own_note(note).alone,
     check_start="murmura.swarm.collective.start:check_start",

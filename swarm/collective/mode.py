@@ -148,7 +148,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     def _verifier(self, resources: Resources, model: VerifiedHolder) -> Verifier:
         context, security = self._context, self._run.security
         return Verifier(
-            self._run.run_id,
+            self._run.phase_id,
             context.signer,
             context.verify,
             resources.caller,

@@ -46,7 +46,11 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         self._averaging: Averaging | None = None
         self._rollbacks = 0
         self._own = OwnModel(
-            context.keeper, MODEL, steps=context.run.training.steps, unix_s=context.unix_s
+            context.keeper,
+            MODEL,
+            steps=context.run.training.steps,
+            unix_s=context.unix_s,
+            amended=context.run.amendment is not None,
         )
 
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Models:

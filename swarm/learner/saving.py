@@ -12,6 +12,7 @@ from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.mode_info import EXPORT_DTYPES
 from murmura.swarm.state.export import describe, write_tensors
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
 __all__ = ["describe", "save_model"]
 
@@ -31,6 +32,8 @@ def save_model(
       merge: write the whole model also where adapters are trained.
       dtype: one of `EXPORT_DTYPES`, or empty for the run's default.
     """
+    if path.suffix == PARAMETERS_SUFFIX:  # sent to members, so it names no local path
+        return write_tensors(path, parameters, {"step": about["step"]})
     if dtype and dtype not in EXPORT_DTYPES:
         raise DataError(f"the dtype must be one of {', '.join(EXPORT_DTYPES)}")
     if isinstance(run.model, HuggingFaceSpec):

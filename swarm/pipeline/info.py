@@ -140,6 +140,7 @@ INFO: Final = ModeInfo(
     nodes_to_start=nodes_to_start,
     last_members=last_members,
     waits_for=waits_for,
+    history_files=("records.*", "vote.*"),
     checkpoint_parts=checkpoint_parts,
     check_start="murmura.swarm.pipeline.start:check_start",
     check_export="murmura.swarm.state.export:check_stages",

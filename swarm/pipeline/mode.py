@@ -80,7 +80,7 @@ class PipelineMode:
         self._presence = Presence(
             context.host,
             context.directory,
-            context.run.run_id,
+            context.run.phase_id,
             MODE,
             found=lambda peers: self._peer.contacts_found(peers) if self._peer else None,
         )
@@ -386,7 +386,7 @@ class PipelineMode:
             if await keeper.load(checkpoint, None) is not None
         ]
         folder = self._context.folder
-        run = self._run.run_id
+        run = self._run.phase_id
         read = functools.partial(read_disk, me=self._context.host.peer_id)
         found = await trio.to_thread.run_sync(read, folder, folder / JOURNAL, run, verified)
         if found is None:

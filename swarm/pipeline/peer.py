@@ -204,7 +204,7 @@ class PipelinePeer:
         self._compute = compute
         self._codec = codec
         self._sign = sign
-        self._grants = Verifier(run.run_id, verify)
+        self._grants = Verifier(run.phase_id, verify)
         self._rng = rng
         self._nursery: trio.Nursery | None = None
         self._over = False
@@ -234,7 +234,7 @@ class PipelinePeer:
         self._restart_options = restart
         if restart is not None:
             self.restarting = Restarting(
-                run.run_id, me, self._incarnation, self.settings, restart.found, caller, restart.folder,
+                run.phase_id, me, self._incarnation, self.settings, restart.found, caller, restart.folder,
                 random.Random(rng.getrandbits(64)), new_epoch=restart.new_epoch,
                 gives_way=restart.gives_way,
                 begin=self._begin_again, note=hooks.record_learned,
@@ -505,7 +505,7 @@ class PipelinePeer:
         self.feed(Received(now_s, peer, message))
 
     def _signed(self, trainer: PeerID, lease: Lease) -> Lease:
-        said = statement(self.run_spec.run_id, trainer, lease.grant(self.me))
+        said = statement(self.run_spec.phase_id, trainer, lease.grant(self.me))
         return dataclasses.replace(lease, signature=self._sign(said))
 
     def _send(self, effect: Send) -> None:

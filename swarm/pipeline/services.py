@@ -103,7 +103,7 @@ async def open_peer(
         guard.counts_on = peer.counts_on
         try:
             await nursery.start(peer.run)
-            announcements = Announcements(host, run.run_id, guard, heard=peer.announcement_heard)
+            announcements = Announcements(host, run.phase_id, guard, heard=peer.announcement_heard)
             peer.on_announcement = announcements.spread
             nursery.start_soon(announcements.run)
             yield peer

@@ -210,7 +210,9 @@ class StageState:
     async def resume(self, stage: int, tensors: Mapping[str, Tensor], term: int) -> HeldState:
         """Build a stage with the state of a checkpoint, before the ledger says that we host it."""
         hosted = await self._open(stage)
-        await self._compute.run_own(hosted.load, tensors)  # refuses other names, shapes and dtypes
+        await self._compute.run_own(
+            lambda: hosted.load({**hosted.state(), **tensors})
+        )  # refuses other names, shapes and dtypes
         self.stage, self._term = stage, term
         self.host = self._owner.open_host(hosted)
         self.host.committed_step = hosted.version
@@ -450,7 +452,7 @@ class StageState:
         assert self.host is not None
         hosted = self.host.stage
         tensors = await initial(await self._compute.run_own(stage_specs, hosted))
-        await self._compute.run_own(hosted.load, tensors)
+        await self._compute.run_own(lambda: hosted.load({**hosted.state(), **tensors}))
 
     async def _catch_up(self, loading: _Loading) -> bool:
         """Apply the steps that were committed meanwhile; False when one is missing."""

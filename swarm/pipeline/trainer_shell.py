@@ -212,7 +212,7 @@ class TrainerShell:
                 peer, STAGE_SERVICE, plain, tensors, deadline_s=deadline_s
             )
         return await self._answer_locally(
-            Incoming(peer, Hello(run=self.run.run_id, role="trainer"), plain, tensors)
+            Incoming(peer, Hello(run=self.run.phase_id, role="trainer"), plain, tensors)
         )
 
     # --- work ---

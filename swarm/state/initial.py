@@ -7,6 +7,7 @@ that the run names, and a file once it has the hash that the list names, so nobo
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -14,7 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+import torch
 import trio
+from safetensors import SafetensorError, safe_open
 from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -26,7 +29,8 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.module import STEP
+from murmura.swarm.hosting.finite import is_finite
+from murmura.swarm.hosting.module import PARAMETERS, STEP
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import Part, PartFacts
@@ -37,6 +41,7 @@ from murmura.swarm.state.start import (
     checkpoints_for,
     files_of,
     listed,
+    parameters_file,
     whole_here,
 )
 from murmura.swarm.state.start_calls import (
@@ -113,11 +118,18 @@ class InitialState:
     ) -> Mapping[str, Tensor]:
         """Return the state of a part, from here or from others; waits until it can be had.
 
+        After an amendment a run starts from itself, with parameters and step only.
+
         Args:
           part: the one file that has it; None: its tensors may lie in several, and each has one name in all of them.
         Raises:
           StartMisfitError: it never can.
         """
+        if self._start.run == self._folder.name:
+            while not parameters_file(self._folder, self._start.sha256).exists():
+                self.syncing("fetching the parameters of the last amendment")
+                await trio.sleep(_AGAIN_S)
+            return await trio.to_thread.run_sync(_amended, self._start, self._folder, specs)
         while True:
             try:
                 return await self._from_disk(specs, part)
@@ -340,6 +352,24 @@ class InitialState:
             return steps, tensors
 
         return Part(name, self._steps.get(name, self._start.step), snapshot, lambda tensors: None)
+
+
+def _amended(start: StartSpec, folder: Path, specs: Mapping[str, TensorSpec]) -> dict[str, Tensor]:
+    """Read a part's parameters from the file that an amendment names. Raises StartMisfitError."""
+    path, prefix = parameters_file(folder, start.sha256), f"{PARAMETERS}/"
+    try:
+        with path.open("rb") as raw:
+            if hashlib.file_digest(raw, "sha256").hexdigest() != start.sha256:
+                raise StartMisfitError(f"{path} is damaged: delete it, and restart the node")
+        with safe_open(path, framework="pt", backend="pread") as file:
+            names = (name for name in specs if name.startswith(prefix))
+            tensors = {name: file.get_tensor(name.removeprefix(prefix)) for name in names}
+    except (OSError, SafetensorError) as error:
+        raise StartMisfitError(f"the amendment's parameters cannot be read: {error}") from error
+    for name, tensor in tensors.items():
+        if tensor.shape != specs[name].shape or not is_finite(tensor):
+            raise StartMisfitError(f"the amendment's {name} has the wrong shape or is not finite")
+    return tensors | {STEP: torch.tensor(start.step)}
 
 
 def _overlap(checkpoint: Checkpoint, specs: Mapping[str, TensorSpec]) -> bool:

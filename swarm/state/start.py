@@ -16,12 +16,21 @@ from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, scan
 
 FETCHED: Final = "start"
 """In a run's folder: the files of the checkpoint it began from, as other nodes sent them."""
+AMENDMENTS: Final = "amendments"
+"""In a run's folder: its amendments and the files that they name."""
+PARAMETERS_SUFFIX: Final = ".parameters"
+"""A safetensors file with the trained parameters, under their names in the run."""
 Files: TypeAlias = dict[str, str]
 """Part -> SHA-256 of its file, in hex."""
 
 
 class StartMissingError(Exception):
     """The checkpoint is not here, or not whole, or another one; the text says which, for people."""
+
+
+def parameters_file(folder: Path, sha256: str) -> Path:
+    """Return where a run keeps the parameters from which an amendment continues."""
+    return folder / AMENDMENTS / (sha256 + PARAMETERS_SUFFIX)
 
 
 def checkpoints_for(start: StartSpec, folder: Path) -> list[Checkpoint]:

@@ -27,6 +27,7 @@ from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.saving import describe, save_model
@@ -92,7 +93,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._context = context
         self._run = context.run
         self._presence = Presence(
-            context.host, context.directory, context.run.run_id, self.name, records=self._records
+            context.host, context.directory, context.run.phase_id, self.name, records=self._records
         )
         self._peer: PeerT | None = None
         self._model: ModelT | None = None
@@ -266,7 +267,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._initial.syncing = lambda reason: context.life.needs_state(self.name, reason)
         _, own = await resources.compute.run_own(state)
         tensors = await self._initial.tensors(expected_specs(own))
-        await resources.compute.run_own(load, tensors, start.step)
+        await resources.compute.run_own(load, SpooledTensors({**own, **tensors}), start.step)
 
     # --- who takes part, and on which part of the data ---
 

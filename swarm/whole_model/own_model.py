@@ -28,14 +28,22 @@ class OwnModel:
     Args:
       part: its name.
       steps: batches that a peer trains in all.
+      amended: the run may have been shortened to less than a checkpoint has trained.
     """
 
     def __init__(
-        self, keeper: CheckpointStore, part: str, *, steps: int, unix_s: Callable[[], float]
+        self,
+        keeper: CheckpointStore,
+        part: str,
+        *,
+        steps: int,
+        unix_s: Callable[[], float],
+        amended: bool = False,
     ) -> None:
         self._keeper = keeper
         self._part = part
         self._steps = steps
+        self._amended = amended
         self._unix_s = unix_s
         self._epoch = 0
         self._ended = False
@@ -60,7 +68,7 @@ class OwnModel:
         """
         written = [c for c in await self._keeper.scan() if c.manifest.part == self._part]
         here = [c for c in written if own_note(c.manifest.note_bytes).base == base]
-        found = [c for c in here if c.manifest.version <= self._steps]
+        found = [c for c in here if self._amended or c.manifest.version <= self._steps]
         for checkpoint in here:
             if checkpoint not in found:
                 log.error(
@@ -75,7 +83,7 @@ class OwnModel:
             tensors = await self._keeper.load(checkpoint, expected_specs(own))
             if tensors is None:
                 continue
-            trained = manifest.data_position
+            trained = min(manifest.data_position, self._steps)
             await compute.run_own(functools.partial(learner.load, tensors, trained=trained))
             self.loaded = own_note(manifest.note_bytes)
             log.info("goes on from its checkpoint: batches=%d", trained)

@@ -35,7 +35,12 @@ class Daemon(LocalNode):
 
 def environment(home: Path) -> dict[str, str]:
     """Return an empty home and nothing of the developer's settings."""
-    return {"HOME": str(home), "PATH": os.environ["PATH"], "PYTHONPATH": str(REPOSITORY)}
+    return {
+        "HOME": str(home),
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(REPOSITORY),
+        "MURMURA_NOTICES": "off",
+    }
 
 
 def murmura(*arguments: str, home: Path) -> subprocess.CompletedProcess[str]:

@@ -40,6 +40,9 @@ def command(
         print_json(answer)
     elif peer:
         click.echo(f"{'removed' if remove else 'admitted'}: {answer['peer_id']}")
+    elif answer.get("amended"):
+        click.echo("`murmura amend` shows and changes this run's allowlist")
+        _list("knocking", answer["knocking"])
     elif answer["owner"] is None:
         click.echo("this run has no allowlist: anyone with an invite can join")
     else:

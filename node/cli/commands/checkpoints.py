@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
+from murmura.node.amendments.store import Store
 from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NodeError
@@ -270,6 +271,10 @@ def _export(
     from murmura.node.run.checkpoint_export import export_checkpoints  # loads torch
 
     runs = [run for run in runs if run.run_id in specs]
+    if other := [r.folder for r in runs if r.spec and r.spec.phase_id != spec.phase_id]:
+        raise NodeError(
+            f"{other[0]} is at another amendment of the run", "start the nodes with `murmura run`"
+        )
     found = [checkpoint for run in runs for checkpoint in run.checkpoints]
     histories = [run.history for run in runs]
     if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
@@ -378,7 +383,8 @@ def _runs(
 def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
     try:
         raw = (folder / "run.msgpack").read_bytes()
-        return with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
+        original = with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
+        return Store(folder, original).active().run
     except (OSError, RemoteProtocolError):
         return None
 

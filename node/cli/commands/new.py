@@ -9,7 +9,8 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, text_options
+from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, PeerIdType, text_options
+from murmura.protocols.ids import PeerID
 
 
 @click.command()
@@ -109,7 +110,21 @@ from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, text_
     is_flag=True,
     help="Restrict the run to an allowlist owned by this machine's node; see `murmura admit`.",
 )
-def command(*, text: str, lora: int | None, guests: bool, **options: Any) -> None:
+@click.option(
+    "--owner",
+    type=PeerIdType(),
+    help="Key that may amend the run. [default: this machine's; see `murmura owner`]",
+)
+@click.option("--no-owner", is_flag=True, help="Create a run that nobody can amend.")
+def command(
+    *,
+    text: str,
+    lora: int | None,
+    guests: bool,
+    owner: PeerID | None,
+    no_owner: bool,
+    **options: Any,
+) -> None:
     """Print a run file for TEXT: a file, directory, glob or Hugging Face Hub dataset.
 
     By default the run trains a new model, sized for the text and this machine. With --model it
@@ -132,19 +147,28 @@ def command(*, text: str, lora: int | None, guests: bool, **options: Any) -> Non
     given = {key: value for key, value in options.items() if value is not None}
     if len(given.keys() & {"tokens", "passes", "hours"}) > 1:
         raise click.UsageError("pass only one of --tokens, --passes and --hours")
-    file = run_file_for(text, rank=lora or 0, **given)
-    click.echo(file + (_guest_list() if guests else ""), nl=False)
+    security = _security(owner, no_owner=no_owner, guests=guests)
+    click.echo(run_file_for(text, rank=lora or 0, **given) + security, nl=False)
 
 
-def _guest_list() -> str:
-    """Return the table that makes this machine's node the run's owner. Raises NodeError."""
+def _security(owner: PeerID | None, *, no_owner: bool, guests: bool) -> str:
+    """Return the table that names the run's owner. Raises NodeError."""
+    from murmura.node.amendments.keys import default_key, security_table
+    from murmura.node.errors import NodeError
     from murmura.node.host.config import load
     from murmura.node.host.identity import Identity
 
+    if owner and no_owner:
+        raise click.UsageError("pass only one of --owner and --no-owner")
     paths = load({}).paths
-    paths.prepare()
-    owner = Identity.load_or_create(paths.identity).peer_id
-    return f'\n[security]\nowner = "{owner}"   # this machine\'s node; add peers to the allowlist with `murmura admit`\n'
+    try:
+        key = "" if no_owner else owner or default_key(paths.state_dir).peer_id
+    except NodeError as error:
+        key = ""
+        _say(f"Warning: nobody can amend this run, as it has no owner key ({error}); see --owner")
+    if guests:
+        paths.prepare()
+    return security_table(key, guests and Identity.load_or_create(paths.identity).peer_id)
 
 
 def model_on_disk(model: str) -> str:
@@ -169,6 +193,7 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
       folder: where such files are kept; private to the node.
       model: a model folder, if that is to be trained.
     """
+    from murmura.node.amendments.keys import default_key, security_table
     from murmura.node.host.files import write_atomically
     from murmura.node.host.paths import make_private_dir
 
@@ -177,7 +202,7 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
     kept = folder / f"{hashlib.sha256(os.fsencode(named)).hexdigest()[:16]}.toml"
     if kept.exists() and _is_current(kept):
         return kept
-    text = run_file_for(place, model=model)
+    text = run_file_for(place, model=model) + security_table(default_key(folder.parent).peer_id)
     if kept.exists():
         what = "text or model has" if model else "the text has"
         _say(f"{what} changed since the last start; starting a new run")

@@ -8,7 +8,11 @@ from murmura.node.host.heap import resident_bytes, trim_above
 
 @pytest.mark.trio
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
-async def test_holes_in_the_heap_are_returned_only_above_the_target():
+def test_holes_in_the_heap_are_returned_only_above_the_target():
+    trio.run(fragment_and_trim)
+
+
+async def fragment_and_trim():
     blocks = [b"x" * size for size in [100_000] * 2000]
     blocks = blocks[::50]
     lower = resident_bytes() - 150_000_000

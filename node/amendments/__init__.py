@@ -1,0 +1,1 @@
+"""Amendments on one node: creating, storing, spreading and applying them."""

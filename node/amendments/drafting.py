@@ -1,0 +1,207 @@
+"""Turn what an owner asks for into an amendment, and store the files that it names."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from murmura.node.amendments.store import Store
+from murmura.node.amendments.text import stage_own_text
+from murmura.node.amendments.weights import Daemon, Rewind, capture
+from murmura.node.errors import ConfigError
+from murmura.node.run.membership import kept_addresses
+from murmura.protocols.amendments.amendment import Access, Amendment, Phase
+from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.state.start import parameters_file
+
+
+@dataclass(frozen=True, slots=True)
+class NewLength:
+    amount: float
+    unit: Literal["steps", "tokens", "passes"] = "steps"
+    is_added: bool = False
+
+    def steps_of(self, run: RunSpec) -> int:
+        """Raises ConfigError."""
+        steps = self.amount
+        if self.unit != "steps":
+            data = run.data
+            if not isinstance(data, ExamplesSpec) or not data.training_tokens:
+                raise ConfigError(
+                    "the size of this run's data is unknown", "use `murmura amend --steps N`"
+                )
+            sequences = self.amount * data.training_sequences
+            sequences /= data.training_tokens if self.unit == "tokens" else 1
+            steps = sequences / run.training.batch
+        return math.ceil(steps) + self.is_added * run.training.steps
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The options of `murmura amend`."""
+
+    length: NewLength | None = None
+    lr: float | None = None
+    data: str = ""
+    context: int | None = None
+    rewind: Rewind = None
+    allow: tuple[PeerID, ...] = ()
+    disallow: tuple[PeerID, ...] = ()
+    allowlist: bool | None = None
+    ban: tuple[PeerID, ...] = ()
+    unban: tuple[PeerID, ...] = ()
+    owner: PeerID | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Drafter:
+    """Its methods raise NodeError and SchemaError.
+
+    Args:
+      daemon: None if the node is stopped.
+      members: the peers that this node knows to take part.
+    """
+
+    store: Store
+    chain: Chain
+    daemon: Daemon | None
+    me: PeerID
+    members: frozenset[PeerID]
+    say: Callable[[str], None]
+
+    def draft(self, request: Request) -> Amendment:
+        amendment = Amendment(
+            previous=self.chain.rank.digest,
+            owner=request.owner or self.chain.owner,
+            author=self.me,
+            access=self._access(request),
+            phase=self._phase(request),
+        )
+        if not (summary := "; ".join(self._changes(amendment, request))):
+            raise ConfigError("the run has these settings already")
+        return replace(amendment, summary=summary[:400])
+
+    def _access(self, request: Request) -> Access:
+        if self.me in (*request.ban, *request.disallow):
+            raise ConfigError("a node cannot exclude itself")
+        old = self.chain.access
+        banned = {*old.banned, *request.ban} - {*request.unban, *request.allow}
+        listed = old.allowlist
+        has_guests = bool(self.chain.original.security.owner)
+        if request.allowlist is False:
+            listed = None
+        elif listed is None and (
+            request.allowlist or (has_guests and (request.allow or request.disallow))
+        ):
+            listed = (self.me, *self.members)
+        if listed is not None:
+            listed = tuple(sorted({*listed, *request.allow} - {*request.disallow}))
+        elif request.disallow or set(request.allow) - set(old.banned):
+            raise ConfigError(
+                "this run has no allowlist, so anyone with the invite may join",
+                "`murmura amend --allowlist` creates one with the current members",
+            )
+        return Access(allowlist=listed, banned=tuple(sorted(banned)))
+
+    def _phase(self, request: Request) -> Phase | None:
+        chain, run = self.chain, self.chain.run
+        if request.rewind is not None and not run.shares_steps:
+            raise ConfigError(
+                f"a {run.mode} run cannot be rewound: its peers count their own steps"
+            )
+        old = chain.phase or Phase(steps=run.training.steps, lr=run.optimizer.lr)
+        phase = replace(old, lr=request.lr or old.lr)
+        if request.data:
+            data, context = self._survey(run, request)
+            if data != run.data or context != old.context:
+                phase, run = replace(phase, data=data, context=context), replace(run, data=data)
+        if request.length is not None:
+            phase = replace(phase, steps=request.length.steps_of(run))
+        if phase == old and request.rewind is None:
+            return None
+        replace(phase, step=0 if run.shares_steps else None, weights="").applied_to(chain.original)
+        return self._with_start(phase, request.rewind) if run.shares_steps else phase
+
+    def _with_start(self, phase: Phase, rewind: Rewind) -> Phase:
+        if rewind is None and self.chain.phases != self.store.active().phases:
+            return phase  # the previous amendment has not taken effect, so its start still holds
+        step, weights = capture(self.store, self.daemon, rewind)
+        if step >= phase.steps:
+            raise ConfigError(
+                f"the run would continue from step {step}, but it ends at step {phase.steps}",
+                "extend it as well, for example with `murmura amend --steps +100`",
+            )
+        may_be_behind = step < self.chain.run.training.steps
+        if (
+            self.daemon is None
+            and rewind is None
+            and may_be_behind
+            and kept_addresses(self.store.folder)
+        ):
+            raise ConfigError(
+                f"this node stopped at step {step}, and other members may have trained on",
+                f"start it with `murmura run` first, or discard their work with `murmura amend --rewind {step}`",
+            )
+        size = parameters_file(self.store.folder, weights).stat().st_size if weights else 0
+        return replace(phase, step=step, weights=weights, weights_bytes=size)
+
+    def _survey(self, run: RunSpec, request: Request) -> tuple[ExamplesSpec, int | None]:
+        """Read the new data as the old was read. Returns it, and the context if not the original."""
+        from murmura.node.run.data_summary import summary_of
+        from murmura.swarm.corpus.survey import Limits, survey
+        from murmura.swarm.datasets.report import Report
+
+        if not isinstance(run.data, ExamplesSpec):
+            raise ConfigError(
+                f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
+            )
+        model = run.model if isinstance(run.model, HuggingFaceSpec) else None
+        limit, report, old = request.context or getattr(run.model, "context", 0), Report(), run.data
+        try:
+            found = survey(
+                *(
+                    replace(old, pattern=request.data),
+                    model,
+                    Limits(conversation=limit, text=limit),
+                    report,
+                ),
+                held_out=old.held_out,
+                chat_template=old.chat is None or old.chat.template != "bare",
+            )
+            stage_own_text(self.store, found.data, request.data)
+        except (DataError, OSError) as error:
+            raise ConfigError(str(error)) from error
+        for line in (*report.lines(), *summary_of(found)):
+            self.say(line)
+        if not found.data.training_sequences or (
+            run.training.evaluate_every and not len(found.corpus.validation)
+        ):
+            raise ConfigError(f"{request.data} has too little data for training and validation")
+        is_original = found.context == getattr(self.chain.original.model, "context", 0)
+        return replace(found.data, pattern=""), None if is_original else found.context
+
+    def _changes(self, amendment: Amendment, request: Request) -> Iterator[str]:
+        run, phase = self.chain.run, amendment.phase
+        if phase is not None:
+            if request.rewind is not None:
+                yield f"rewind to step {phase.step}"
+            if phase.steps != run.training.steps:
+                yield f"steps {run.training.steps} -> {phase.steps}"
+            if phase.lr != run.optimizer.lr:
+                yield f"learning rate {run.optimizer.lr:g} -> {phase.lr:g}"
+            if phase.data is not None and phase.data != run.data:
+                yield f"new data with {phase.data.training_tokens:,} tokens"
+            if request.context:
+                yield f"context up to {request.context}"
+        if amendment.owner != self.chain.owner:
+            yield f"new owner {amendment.owner.short}"
+        old, new = self.chain.access, amendment.access
+        if new.allowlist != old.allowlist:
+            yield "no allowlist" if new.allowlist is None else f"allowlist of {len(new.allowlist)}"
+        yield from (f"ban {peer.short}" for peer in new.banned if peer not in old.banned)
+        yield from (f"unban {peer.short}" for peer in old.banned if peer not in new.banned)

@@ -1,0 +1,120 @@
+"""Get and offer the files of a phase, within the limits that this node's operator has set."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from murmura.node.amendments.store import Store
+from murmura.node.amendments.text import stage_own_text
+from murmura.node.assembly.node import Node
+from murmura.node.errors import NodeError
+from murmura.node.run.file_places import OWN_TEXT, TEXT
+from murmura.node.run.forecast import check_fits
+from murmura.protocols.amendments.amendment import Phase
+from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.run import ExamplesSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.state.start import parameters_file
+
+log = logging.getLogger(__name__)
+
+_RETRY_S: Final = 2.0
+_PATIENCE_S: Final = 20.0
+"""The members that have the files are restarting too."""
+_DONORS_MAX: Final = 16
+
+
+class PhaseFiles:
+    def __init__(self, node: Node, store: Store) -> None:
+        self.problem = ""
+        """Why the node cannot enter the newest phase."""
+        self._node = node
+        self._store = store
+
+    async def offer(self, chain: Chain) -> None:
+        """Offer the active phase's files to members. The operator's own text needs consent."""
+        node, folder, phase = self._node, self._store.folder, chain.phase
+        if phase is None:
+            return
+        if node.config.host or node.config.train:
+            await self._get_parameters(phase)  # in case they were deleted
+        files = {parameters_file(folder, phase.weights): phase.weights}
+        if phase.data is not None:
+            files[folder / TEXT] = phase.data.sha256
+            if node.membership.run_key is not None or node.config.share_text:
+                files[folder / OWN_TEXT] = phase.data.sha256
+        for path, sha256 in files.items():
+            if path.exists():
+                await node.given.offer(path, sha256)
+
+    async def prepare(self, chain: Chain) -> None:
+        """Return once the node can enter this chain's phase, however long that takes."""
+        self.problem, config, run = "", self._node.config, chain.run
+        if not (config.host or config.train) or chain.phase is None:
+            return
+        try:
+            check_fits(run, config)
+        except NodeError as error:
+            self._report(str(error))
+            await trio.sleep_forever()
+        if config.train and isinstance(run.data, ExamplesSpec) and run.data != self._node.run.data:
+            await self._get_text(run.data)
+        await self._get_parameters(chain.phase)
+
+    async def _get_parameters(self, phase: Phase) -> None:
+        if sha256 := phase.weights:
+            path, size = parameters_file(self._store.folder, sha256), phase.weights_bytes
+            await self._fetch(path, sha256, size, "parameters", "the owner's node has them")
+
+    async def _get_text(self, data: ExamplesSpec) -> None:
+        """An amendment names no path. Only the place that the operator gave for this run is read."""
+        place, own = self._node.data_place, self._store.staged_text(data.sha256, own=True)
+        if place and not own.exists():
+            try:
+                await trio.to_thread.run_sync(
+                    stage_own_text, self._store, data, place, abandon_on_cancel=True
+                )
+            except (DataError, OSError):
+                log.info("the amended data is not at %s; asking other members", place)
+        if not own.exists():
+            advice = "if you have a copy, restart with `murmura run --data PATH`"
+            await self._fetch(
+                self._store.staged_text(data.sha256, own=False),
+                data.sha256,
+                data.bytes_max,
+                "data",
+                advice,
+            )
+
+    async def _fetch(self, path: Path, sha256: str, size: int, what: str, advice: str) -> None:
+        node, began_s = self._node, trio.current_time()
+        async with ComputeThread("amendments", nice=node.config.nice) as hashing:
+            fetcher = FileFetcher(node.caller, hashing)
+            while not await trio.Path(path).exists():
+                if size > node.config.fetch_max_mb * 10**6:
+                    self._report(
+                        f"it needs {size / 1e6:,.0f} MB of {what}; `murmura run --fetch-max-mb N` allows that"
+                    )
+                    await trio.sleep_forever()
+                peers = list(await node.host.peers())
+                donors = node.rng.sample(peers, min(len(peers), _DONORS_MAX))
+                try:
+                    await fetcher.fetch(path, sha256, donors, bytes_max=size)
+                except (FetchError, OSError) as error:
+                    if trio.current_time() > began_s + _PATIENCE_S:
+                        self._report(f"its {what} cannot be fetched ({error}); {advice}")
+                    await trio.sleep(_RETRY_S)
+        self.problem = ""
+
+    def _report(self, reason: str) -> None:
+        problem = f"the owner's amendment is not applied yet: {reason}"
+        if not self.problem:
+            log.warning("%s", problem)
+        self.problem = problem

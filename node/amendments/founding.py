@@ -1,0 +1,32 @@
+"""Decide who begins a phase. If two members do, their mode reconciles them as after a partition."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from murmura.node.amendments.store import Store
+from murmura.node.assembly.node import Node
+from murmura.protocols.records import run_key
+
+_PATIENCE_S: Final = 30.0
+_LOOK_S: Final = 0.5
+
+
+async def begins_phase(node: Node) -> bool:
+    """The amendment's author begins at once. Others wait for it, but not forever."""
+    run, membership = node.run, node.membership
+    assert membership.original is not None
+    if not node.config.host or await node.checkpoints.scan():
+        return False
+    author = Store(membership.folder, membership.original).active().phases[-1].amendment.author
+    patience_s = 0.0 if author == node.peer_id else _PATIENCE_S * node.rng.uniform(1.0, 2.0)
+    until_s = trio.current_time() + patience_s
+    while True:
+        records = await node.directory.look_up(run_key(run.phase_id, run.mode))
+        if any(record.peer != node.peer_id for record in records):
+            return False
+        if trio.current_time() >= until_s:
+            return True
+        await trio.sleep(_LOOK_S)

@@ -1,0 +1,192 @@
+"""The service that drives `protocols.amendments.follower` in a run with an owner key."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import Any, Final, assert_never
+
+import trio
+
+from murmura.node.amendments import gathering
+from murmura.node.amendments.files import PhaseFiles
+from murmura.node.amendments.store import Store
+from murmura.node.assembly.node import Node
+from murmura.node.errors import NodeError
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.amendments.chain import BYTES_MAX, Chain
+from murmura.protocols.amendments.follower import (
+    SERVICE,
+    Adopt,
+    Amended,
+    Effect,
+    Enter,
+    Event,
+    Follower,
+    Message,
+    Prepare,
+    Prepared,
+)
+from murmura.protocols.core import Blame, ContactsFound, Received, Send
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
+from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
+from murmura.swarm.calls.endpoints import Endpoint, Endpoints
+
+log = logging.getLogger(__name__)
+
+_LOOK_S: Final = 1.0
+_CALL_S: Final = 60.0
+_LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + (128 << 10), body_bytes_max=0, tensors_max=0)
+
+
+class Amendments:
+    """Needs the run to be known. It also hears peers that are refused, which may have a newer chain."""
+
+    name = SERVICE
+
+    def __init__(self, node: Node) -> None:
+        membership, self._host = node.membership, node.guests.host
+        assert membership.original is not None
+        self._node = node
+        self._store = Store(membership.folder, membership.original)
+        self._active = self._store.active()
+        self._files = PhaseFiles(node, self._store)
+        self._core = self._follower(self._store.newest())
+        self._nursery: trio.Nursery | None = None
+        self._preparing = trio.CancelScope()
+        self._sending: set[tuple[PeerID, Message]] = set()
+        self._disk_problem = ""
+        shared: dict[str, Any] = {
+            "run_key": membership.run_key,
+            "guard": node.guard,
+            "rates": node.rates,
+            "limits": _LIMITS,
+        }
+        self._caller = Caller(self._host, hello=Hello(run=membership.run_id), **shared)
+        self._endpoints = Endpoints(self._host, membership.run_id, **shared)
+        self.gathering = gathering.Gathering(node, self._store, self._caller)
+
+    def _follower(self, chain: Chain) -> Follower:
+        return Follower(chain, self._active, verify_signature, self._node.guests.refuses)
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        self._core = self._follower(self._core.chain)
+        async with trio.open_nursery() as self._nursery:
+            try:
+                await self._nursery.start(self._caller.run)
+                answers = {SERVICE: self._answer, gathering.SERVICE: self.gathering.answer}
+                await self._endpoints.open({name: Endpoint(fn) for name, fn in answers.items()})
+                self._nursery.start_soon(self._files.offer, self._active)
+                for effect in self._core.start(trio.current_time()):
+                    self._perform(effect)
+                task_status.started()
+                while True:
+                    peers = tuple(await self._host.peers())
+                    self._feed(ContactsFound(trio.current_time(), peers))
+                    await trio.sleep(_LOOK_S)
+            finally:
+                self._endpoints.close()
+                self._nursery = None
+
+    async def drain(self, deadline_s: float) -> None:
+        self._preparing.cancel()
+
+    def status(self) -> dict[str, Any]:
+        chain = self._core.chain
+        entries = [entry.report() for entry in chain.entries]
+        applied = len(entries)
+        if chain.rank.phase_digest != self._active.rank.phase_digest:
+            applied = next(e.number for e in chain.phases if e not in self._active.phases) - 1
+        return {
+            "owner": str(chain.owner),
+            "applied": entries[:applied],
+            "pending": entries[applied:],
+        }
+
+    @property
+    def problem(self) -> str:
+        if self._core.is_excluded:
+            return f"the run's owner has excluded this node, and can admit it with `murmura amend --allow {self._node.peer_id}`"
+        return self._disk_problem or self._files.problem
+
+    def reload(self) -> None:
+        """Take the amendment that a command has stored. Raises NodeError."""
+        self._feed(Amended(trio.current_time(), self._store.newest()))
+
+    async def _answer(self, incoming: Incoming) -> Answer:
+        try:
+            message = decode(Message, incoming.message)
+        except SchemaError as error:
+            raise RemoteProtocolError(f"a bad message about amendments: {error}") from error
+        self._feed(Received(trio.current_time(), incoming.peer, message))
+        return Answer({})
+
+    def _feed(self, event: Event) -> None:
+        for effect in self._core.handle(event):
+            self._perform(effect)
+
+    def _perform(self, effect: Effect) -> None:
+        node, nursery = self._node, self._nursery
+        match effect:
+            case Send(peer, message):
+                if nursery is not None and (peer, message) not in self._sending:
+                    self._sending.add((peer, message))
+                    nursery.start_soon(self._send, peer, message)
+            case Blame(peer, reason):
+                node.guard.fault(peer, RemoteProtocolError(reason, peer))
+            case Adopt(chain):
+                self._adopt(chain)
+            case Prepare(chain):
+                self._preparing.cancel()
+                self._preparing = trio.CancelScope()
+                if nursery is not None:
+                    nursery.start_soon(self._prepare, chain, self._preparing)
+            case Enter(chain):
+                self._store.schedule(chain)
+                if node.life.takes_work and not node.pausing.embedded:
+                    node.life.drain_to_restart("to apply an amendment", node.config.drain_s)
+            case _:
+                assert_never(effect)
+
+    def _adopt(self, chain: Chain) -> None:
+        last = chain.entries[-1]
+        log.info("amendment received: number=%d summary=%a", last.number, last.amendment.summary)
+        self._node.guests.access, self._disk_problem = chain.access, ""
+        try:
+            self._store.keep(chain)
+        except NodeError as error:
+            self._disk_problem = f"an amendment is not stored: {error}"
+
+    async def _prepare(self, chain: Chain, scope: trio.CancelScope) -> None:
+        with scope:
+            await self._node.pausing.may_train.wait()
+            await self._files.prepare(chain)
+            self._feed(Prepared(trio.current_time(), chain))
+
+    async def _send(self, peer: PeerID, message: Message) -> None:
+        try:
+            with suppress(*CALL_FAILURES):  # the core repeats its announcements
+                deadline_s = _LOOK_S if message.refused else _CALL_S
+                await self._caller.call(peer, SERVICE, encode(message), deadline_s=deadline_s)
+            if message.refused:
+                await trio.sleep(_LOOK_S)  # in which it may show a newer chain
+                if self._node.guests.refuses(peer):
+                    await self._host.disconnect(peer)  # ends the streams that are open already
+        finally:
+            self._sending.discard((peer, message))
+
+
+async def follow_amendments(node: Node) -> None:
+    """Run the service once the run is known, if it has an owner key."""
+    await node.run_known.wait()
+    if node.run.security.owner_key:
+        await node.services.keep_running(Amendments(node))
+
+
+def amendments_of(node: Node) -> Amendments | None:
+    services = (member.service for member in node.services.members)
+    return next((service for service in services if isinstance(service, Amendments)), None)

@@ -1,0 +1,99 @@
+"""Write the parameters from which a new phase starts: the current ones, the best, or a stored step's."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Literal, TypeAlias
+
+from murmura.node.amendments.store import Store
+from murmura.node.errors import NodeError
+from murmura.node.host.paths import make_private_dir
+from murmura.swarm.state.best_files import read_history, scan_best
+from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
+
+Rewind: TypeAlias = int | Literal["best"] | None
+Daemon: TypeAlias = Callable[..., Any]
+"""Calls a method of the running node."""
+
+
+def capture(store: Store, daemon: Daemon | None, rewind: Rewind) -> tuple[int, str]:
+    """Store the parameters under their hash, and return their step and that hash. Raises NodeError."""
+    if rewind == 0 and store.active().original.start is None:
+        return 0, ""
+    make_private_dir(store.files)
+    with tempfile.TemporaryDirectory(dir=store.files) as scratch:
+        path = Path(scratch, f"model{PARAMETERS_SUFFIX}")
+        if isinstance(rewind, int):
+            step = _write_step(path, store, daemon, rewind)
+        elif daemon is not None:
+            options = {"best": True} if rewind else {}
+            step = daemon("export", path=str(path), **options)["step"]
+        else:
+            step = _write_stored(path, store, best=bool(rewind))
+        if not step:
+            return 0, ""
+        with path.open("rb") as file:
+            sha256 = hashlib.file_digest(file, "sha256").hexdigest()
+        path.replace(parameters_file(store.folder, sha256))
+    return step, sha256
+
+
+def _write_stored(path: Path, store: Store, *, best: bool) -> int:
+    from murmura.node.run.best_export import export_best  # these load torch
+    from murmura.node.run.checkpoint_export import export_checkpoints
+
+    run, folder = store.active().run, store.folder / FOLDER
+    found, refused = scan(folder, run.run_id)
+    if not (found or refused or best) and run.amendment is not None:
+        return run.first_step and _write_step(path, store, None, run.first_step)
+    try:
+        if best:
+            retained, _ = scan_best(folder, run.run_id)
+            return int(export_best(path, run, retained, [read_history(folder)], found)["step"])
+        return int(
+            export_checkpoints(path, run, found, step=None, final=True, refused=refused)["step"]
+        )
+    except NodeError as error:
+        raise NodeError(
+            str(error), "start the nodes with `murmura run`, and amend while they run"
+        ) from error
+
+
+def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> int:
+    """After a rewind a step can exist in several phases. The newest one is taken."""
+    from murmura.node.run.best_export import export_best
+    from murmura.node.run.checkpoint_export import export_checkpoints
+
+    chain, known = store.active(), set()
+    run = chain.run
+    for phase, folder in store.checkpoint_folders().items():
+        if daemon is not None:
+            into = str(path.parent / phase)
+            daemon("gather", phase=phase, step=step, into=into)
+        found = scan(folder, run.run_id)[0] + scan(path.parent / phase, run.run_id)[0]
+        best, _ = scan_best(folder, run.run_id)
+        known |= {checkpoint.manifest.version for checkpoint in (*found, *best.values())}
+        with suppress(NodeError):
+            export_checkpoints(path, run, found, step=step)
+            return step
+        with suppress(NodeError):
+            export_best(
+                path, run, {p: c for p, c in best.items() if p.validation.step == step}, [], []
+            )
+            return step
+    for start in (entry.amendment.phase for entry in reversed(chain.phases)):
+        if start and start.step and (file := parameters_file(store.folder, start.weights)).exists():
+            known.add(start.step)
+            if start.step == step:
+                shutil.copyfile(file, path)
+                return step
+    raise NodeError(
+        f"no complete checkpoint of step {step} was found",
+        f"this node has checkpoints at these steps: {', '.join(map(str, sorted(known))) or 'none'}",
+    )

@@ -1,0 +1,1 @@
+"""Changes to a run, signed by its owner. docs/amending.md describes the protocol."""

@@ -1,0 +1,89 @@
+"""What an owner can change. Nothing else can be expressed, such as a path, a model or a node's limits."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field, replace
+from typing import Annotated, Final
+
+from murmura.protocols.guests import GUESTS_MAX
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec, StartSpec
+from murmura.protocols.schema import Natural, Range, SchemaError, Size
+
+Digest = Annotated[bytes, Size(32, 32)]
+Peers = Annotated[tuple[PeerID, ...], Size(0, GUESTS_MAX)]
+_SHA256: Final = re.compile("[0-9a-f]{64}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Access:
+    """Who may take part."""
+
+    allowlist: Peers | None = None
+    """None leaves it to the run file."""
+    banned: Peers = ()
+
+    def refuses(self, peer: PeerID) -> bool:
+        return peer in self.banned or (self.allowlist is not None and peer not in self.allowlist)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Phase:
+    """The settings from one amendment on. They are complete, so a member can skip earlier phases."""
+
+    steps: Annotated[int, Range(1, 1 << 62)]
+    lr: Annotated[float, Range(1e-12, 1e12)]
+    data: ExamplesSpec | None = None
+    context: Annotated[int, Range(8, 1 << 20)] | None = None
+    """With None, these two are the run file's."""
+    step: Annotated[int, Range(0, 1 << 30)] | None = None
+    """Where it takes effect. None in modes whose peers count their own steps."""
+    weights: Annotated[str, Size(0, 64)] = ""
+    """SHA-256 of the parameters at that step. Empty at step 0."""
+    weights_bytes: Natural = 0
+
+    def __post_init__(self) -> None:
+        if (self.step or self.weights) and not (self.step and _SHA256.fullmatch(self.weights)):
+            raise SchemaError("weights", "must be the hash of the parameters at a step above 0")
+        if self.data is not None and (self.data.pattern or not _SHA256.fullmatch(self.data.sha256)):
+            raise SchemaError("data", "must be named by its hash alone")
+
+    def applied_to(self, run: RunSpec) -> RunSpec:
+        """Return the original run with these settings. Raises SchemaError."""
+        if run.data.kind == "script":
+            raise SchemaError("training", "a script sets its own length, learning rate and data")
+        if run.shares_steps != (self.step is not None):
+            raise SchemaError("step", f"does not suit the mode {run.mode}")
+        if self.data is not None and not isinstance(run.data, ExamplesSpec):
+            raise SchemaError("data", f"cannot replace data of the kind {run.data.kind!r}")
+        model, start = run.model, run.start if self.step is None else None
+        if self.context is not None:
+            if not isinstance(model, HuggingFaceSpec):
+                raise SchemaError("context", "is part of a built-in model, and cannot change")
+            model = replace(model, context=self.context)
+        if self.step:
+            start = StartSpec(run=str(run.run_id), step=self.step, sha256=self.weights)
+        lr_min = run.optimizer.lr_min * (self.lr / run.optimizer.lr)
+        return replace(
+            run,
+            training=replace(run.training, steps=self.steps, tokens=0, passes=0.0),
+            optimizer=replace(run.optimizer, lr=self.lr, lr_min=lr_min),
+            data=self.data or run.data,
+            model=model,
+            start=start,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Amendment:
+    previous: Digest
+    """Of the amendment before, or the run id. It prevents replays, in this run and in others."""
+    owner: PeerID
+    """The key that signs the next amendment."""
+    author: PeerID
+    """The node on which it was made. It begins the phase, unless another member has done so."""
+    access: Access = field(default_factory=Access)
+    phase: Phase | None = None
+    """None if training continues as it is."""
+    summary: Annotated[str, Size(0, 400)] = ""
