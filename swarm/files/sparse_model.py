@@ -153,7 +153,7 @@ class SparseModel:
         later = total = sum(sizes.values())
         if total > self._bytes_max:
             raise DataError(
-                f"this node needs {total / 1e6:,.0f} MB of the run's model, more than --fetch-max-mb allows"
+                f"this node needs {total / 1e6:,.0f} MB of the run's model, more than `murmura run --fetch-max-mb N` allows"
             )
 
         def tell(done: int, file_bytes: int) -> None:

@@ -96,7 +96,7 @@ def token_losses(
 
 @torch.no_grad()
 def _has_known_head(network: Any, states: Tensor, first_logits: Tensor) -> bool:
-    ours = logits_of(network, states[None, :1]).float()
+    ours = logits_of(network, states[:1][None]).float()
     return ours.shape == first_logits.shape and torch.allclose(
         ours, first_logits.float(), atol=1e-6, equal_nan=True
     )
@@ -114,7 +114,8 @@ def _predict(
     def select(_: nn.Module, args: tuple[Tensor, ...]) -> Tensor:
         nonlocal states
         states = args[0][predicts]
-        return states[None, :positions]
+        # With other strides, torch takes a batched product, which widens all of a frozen head.
+        return states[:positions][None]
 
     with network.get_output_embeddings().register_forward_pre_hook(select):
         return network(**inputs, use_cache=False), states

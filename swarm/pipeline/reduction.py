@@ -210,7 +210,7 @@ class Reduction:
             digest.update(bytes_of(block))
             squares.append(squared_norm(block))
 
-        for block in mean.split(_BLOCK):
+        for block in torch.split(mean, _BLOCK):
             await self._codec.run_own(add, block)
             self.progress_bytes += block.nbytes
         return digest.digest(), math.fsum(squares)
