@@ -8,8 +8,10 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec
 from murmura.swarm.mode_info import Forecast
+from murmura.swarm.models.footprint import Activations, whole
 
 _VOCABULARY: Final = 256
+_DEVICE_VECTORS: Final = 2
 _TRUNK_VECTORS: Final = 5
 """Parameters, gradient, what was pushed last, the newest snapshot, a received one; the optimizer's moments come on top."""
 _EXPERT_VECTORS: Final = 4
@@ -25,9 +27,24 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     size = DTYPE_BYTES[model.dtype]
     trunk, expert = trunk_parameters(model, spec), expert_parameters(model, spec)
     count = sum(map(len, spec.grids(model.layers)))
+
+    def part(name: str, parameters: int, vectors: int, layers: int) -> Forecast:
+        vector = parameters * size
+        per_layer = (
+            run.training.batch * model.context * Activations.of(model, whole(model)).layer_bytes
+        )
+        return Forecast(
+            name,
+            parameters,
+            memory_bytes=(vectors + moments) * vector,
+            device_bytes=(_DEVICE_VECTORS + moments) * vector,
+            host_bytes=(vectors - _DEVICE_VECTORS) * vector,
+            activation_bytes_max=layers * per_layer,
+        )
+
     return (
-        Forecast("the trunk, where it trains", trunk, (_TRUNK_VECTORS + moments) * trunk * size),
-        Forecast(f"each of {count} experts", expert, (_EXPERT_VECTORS + moments) * expert * size),
+        part("the trunk, where it trains", trunk, _TRUNK_VECTORS, model.layers),
+        part(f"each of {count} experts", expert, _EXPERT_VECTORS, 1),
     )
 
 

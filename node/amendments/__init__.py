@@ -1,1 +1,1 @@
-"""Amendments on one node: creating, storing, spreading and applying them."""
+"""Amendments on one node: owner keys, drafting and storage. `node.assembly.amendments` spreads them."""

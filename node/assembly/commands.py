@@ -7,8 +7,9 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.amendments.service import Amendments, amendments_of
+from murmura.node.assembly.amendments import Amendments, amendments_of
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.status import SCHEMA_VERSION, build_status
 from murmura.node.control.server import Handler, Params
 from murmura.node.errors import ControlError
@@ -62,8 +63,8 @@ class _Commands:
         return build_status(self._node, now_unix_s=unix_s())
 
     async def history(self, params: Params) -> dict[str, Any]:
-        """How training has gone since this node started, one list for each quantity."""
-        return {"schema_version": SCHEMA_VERSION, **self._node.pace.history.columns()}
+        """Return the run's curves and their marks."""
+        return {"schema_version": SCHEMA_VERSION, **history_of(self._node)}
 
     async def peers(self, params: Params) -> dict[str, Any]:
         """List connected peers with what the services know of them."""
@@ -75,7 +76,7 @@ class _Commands:
             "schema_version": SCHEMA_VERSION,
             "peers": [
                 {
-                    "peer_id": str(peer),
+                    **self._named(peer),
                     "faults": faults.get(peer, 0),
                     "relayed": peer in relayed,
                     **described.get(str(peer), {}),

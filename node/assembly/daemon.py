@@ -21,12 +21,13 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 import trio
 
-from murmura.node.amendments.service import follow_amendments
 from murmura.node.amendments.store import Store
 from murmura.node.amendments.text import with_amended_text
 from murmura.node.assembly import terminal
+from murmura.node.assembly.amendments import follow_amendments
 from murmura.node.assembly.commands import command_table
 from murmura.node.assembly.connections import Connections
+from murmura.node.assembly.crediting import Crediting
 from murmura.node.assembly.heartbeat import beat, watch_health
 from murmura.node.assembly.joining import Joining
 from murmura.node.assembly.names import Names
@@ -35,11 +36,13 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.public import serve_public
 from murmura.node.assembly.punching import Punching
 from murmura.node.assembly.reaching import Reaching
+from murmura.node.assembly.recording import Recording
 from murmura.node.assembly.starter import BuildServices, TrainingStarter
 from murmura.node.assembly.timekeeping import Timekeeping
 from murmura.node.assembly.training import build_services
 from murmura.node.control.server import ControlServer, listen
 from murmura.node.errors import NodeError
+from murmura.node.history.event_file import require_tensorboard
 from murmura.node.host import logs
 from murmura.node.host.clock import WallClock
 from murmura.node.host.config import Effective, NodeConfig
@@ -130,6 +133,8 @@ def prepared(
 ) -> Iterator[Startup]:
     """Make the folders, take the lock, and settle identity and run; the socket goes when the block ends. Raises NodeError."""
     config, paths = effective.config, effective.paths
+    if config.tensorboard_dir:
+        require_tensorboard()
     paths.prepare()
     with exclusive(paths.lock), kept_from_cleaners(paths.state_dir, paths.runtime_dir):
         identity = Identity.load_or_create(paths.identity)
@@ -340,6 +345,8 @@ async def _work(
             node.guests,
             Joining(node),
             Names(node),
+            Crediting(node),
+            Recording(node),
             Reaching(node),
             punching,
             Connections(node),

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.amendments.service import amendments_of
+from murmura.node.assembly.amendments import amendments_of
 from murmura.node.assembly.liveness import alive_problem
 from murmura.node.assembly.node import Node
 from murmura.node.host.limits import descriptors_open

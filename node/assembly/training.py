@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from murmura.node.amendments.founding import begins_phase
 from murmura.node.assembly.helping import Helper, is_to_begin
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.phase_start import begins_phase
 from murmura.node.assembly.run_files import RunFiles
 from murmura.node.errors import NodeError
+from murmura.node.history.model_card import write_credits
 from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
 from murmura.node.modes import build_mode
@@ -132,6 +133,7 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         keeper=node.checkpoints,
         unix_s=node.network.unix_s,
         is_relayed=node.is_relayed,
+        contributions=node.ledger,
     )
 
 
@@ -319,6 +321,13 @@ class TrainingService:
                     " copy, or use `murmura export --merged`"
                 )
             facts = await self._mode.export(path, options)
+            warnings += await trio.to_thread.run_sync(
+                write_credits,
+                path,
+                self._node.run,
+                facts.get("step", progress.step or 0),
+                self._node.ledger.entries(),
+            )
             if best:
                 warnings += best_model_warnings(facts["step"], self._node.run.first_step)
             else:

@@ -130,7 +130,7 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         microbatches=table.microbatches,
         sequences=sequences,
         steps=training.steps,
-        replicas_to_start=table.replicas_to_start,
+        replicas_to_start=1 if run.amendment else table.replicas_to_start,
         activations=table.activations,
         direct=table.direct,
         rebalance_s=table.rebalance_s,

@@ -37,11 +37,14 @@ def installed(wheel, tmp_path_factory):
 
 
 @pytest.fixture
-def machines(installed, tmp_path_factory):
-    """Two machines. What their terminals showed is part of a failure's report."""
-    pair = [Machine(tmp_path_factory.mktemp("m"), installed) for _ in range(2)]
-    yield pair
-    for machine in pair:
+def machines(request, installed, tmp_path_factory):
+    """Two machines, unless a test asks for more. What their terminals showed is part of a failure's report."""
+    group = [
+        Machine(tmp_path_factory.mktemp("m"), installed)
+        for _ in range(getattr(request, "param", 2))
+    ]
+    yield group
+    for machine in group:
         for terminal in machine.terminals:
             terminal.interrupt(signal.SIGKILL)
             sys.stdout.write(f"{machine.home}$ {terminal.command}\n{terminal.text[-4000:]}\n")

@@ -8,10 +8,10 @@ from typing import Any, Final, assert_never
 
 import trio
 
-from murmura.node.amendments import gathering
-from murmura.node.amendments.files import PhaseFiles
 from murmura.node.amendments.store import Store
+from murmura.node.assembly import gathering
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.phase_files import PhaseFiles
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain

@@ -1,0 +1,142 @@
+"""Real daemons follow amendments in every mode."""
+
+import re
+import time
+from contextlib import suppress
+
+import pytest
+import torch
+from safetensors.torch import load_file
+
+from murmura.node.amendments.keys import default_key, security_table
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.errors import NodeError
+from tests.node.processes import Daemon, daemons
+from tests.patience import PATIENCE_S
+
+pytestmark = pytest.mark.process
+
+TABLES = {
+    "collective": "local_steps = 4\npeers_to_start = 2",
+    "gossip": "",
+    "pipeline": "stages = 2\nmicrobatches = 2",
+    "moe": "grid = [2, 2]\nhidden = 16",
+}
+FLAGS = ("--threads", "1", "--nice", "0", "--checkpoint-every-steps", "8")
+
+
+@pytest.fixture
+def start(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("a")
+    text = folder / "text.txt"
+    text.write_text("".join(f"{n} green bottles\n" for n in range(400)))
+
+    def start(mode, *flags):
+        data = re.search(r"(?ms)^\[data\].*?(?=^\[model\])", run_file_for(str(text), context=16))[0]
+        (folder / "run.toml").write_text(
+            f'name = "bottles"\nmode = "{mode}"\n{data}[{mode}]\n{TABLES[mode]}\n'
+            "[model]\nlayers = 2\nwidth = 16\nheads = 2\ncontext = 16\n"
+            "[training]\nsteps = 24\nbatch = 4\nevaluate_every = 8\n"
+            + security_table(default_key(folder / "0").peer_id)
+        )
+        started.append(owner := Daemon(folder / "0", "--run", str(folder / "run.toml"), *FLAGS))
+        owner.wait_ready()
+        join = ("--join", owner.ask("invite")["invite"], "--data", str(text))
+        started.append(Daemon(folder / "1", *join, *FLAGS, *flags))
+        finished(started, 0)
+        return started
+
+    with daemons() as started:
+        yield start
+
+
+def until(node, condition):
+    """Unlike `wait_until`, this lasts through the node's restarts."""
+    deadline_s = time.monotonic() + PATIENCE_S
+    while time.monotonic() < deadline_s and node.process.poll() is None:
+        with suppress(NodeError, KeyError):
+            if condition(status := node.ask("status")):
+                return status
+        time.sleep(0.2)
+    raise AssertionError(node.tail(40))
+
+
+def finished(nodes, amendments):
+    def is_done(status):
+        services = status["services"]
+        return (
+            len(services["amendments"]["applied"]) == amendments
+            and services[status["run"]["mode"]]["finished"]
+        )
+
+    statuses = [until(node, is_done) for node in nodes]
+    assert not any(status["network"]["faults"] for status in statuses)
+    return {status["services"][status["run"]["mode"]]["step"] for status in statuses}
+
+
+def amend(node, *options):
+    done = node.command("amend", *options)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def weights(node, *options):
+    path = node.paths.state_dir / f"{time.monotonic_ns()}.safetensors"
+    done = node.command(*options or ["export"], str(path))
+    assert done.returncode == 0, done.stderr
+    return torch.cat([tensor.flatten() for _, tensor in sorted(load_file(path).items())])
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_a_finished_run_continues_from_its_weights(start, mode):
+    """With a negligible learning rate, the weights show where each phase started."""
+    owner, member = nodes = start(mode)
+    final, apart = weights(owner), (weights(owner) - weights(member)).norm()
+    shares_steps = mode in ("collective", "pipeline")
+    if shares_steps:
+        earlier = weights(
+            owner, "checkpoints", "export", "--step", "16", "--also", str(member.paths.state_dir)
+        )
+    assert "only the run's owner" in member.command("amend", "--steps", "+8").stderr
+
+    amend(owner, "--steps", "+8", "--lr", "1e-9")
+    assert finished(nodes, 1) == {32}
+    assert (weights(member) - final).norm() <= 1e-4 + 2 * apart
+    if not shares_steps:
+        assert "cannot be rewound" in owner.command("amend", "--rewind", "16").stderr
+        amend(owner, "--steps", "5")
+        assert finished(nodes, 2) == {5}
+        assert (weights(member) - final).norm() <= 1e-4 + 2 * apart
+        return
+    assert "no complete checkpoint" in owner.command("amend", "--rewind", "17").stderr
+    amend(owner, "--rewind", "16")
+    assert finished(nodes, 2) == {32}
+    assert (weights(member) - earlier).norm() < 1e-4 < (final - earlier).norm()
+    amend(owner, "--rewind", "best", "--steps", "40", "--lr", "0.003")
+    assert finished(nodes, 3) == {40}
+    assert torch.equal(weights(owner), weights(member))
+
+
+def test_bans_handover_and_data_that_is_not_shared(start, tmp_path):
+    owner, member = nodes = start("collective")
+    peer = member.ask("id")["peer_id"]
+    amend(owner, "--ban", peer)
+    until(member, lambda status: "excluded" in str(status["unhealthy_reasons"]))
+    assert not owner.ask("peers")["peers"]
+    amend(owner, "--unban", peer[-8:], "--owner", member.json("owner")["owner"])
+    finished(nodes, 2)
+    assert "only the run's owner" in owner.command("amend", "--steps", "+8").stderr
+    assert owner.ask("id")["peer_id"] in amend(member, "--allowlist")
+
+    (private := tmp_path / "diary.txt").write_text(
+        "".join(f"day {n}: MARKER\n" for n in range(400))
+    )
+    amend(member, "--steps", "+8", "--data", str(private))
+    status = until(owner, lambda status: "--data PATH" in str(status["unhealthy_reasons"]))
+    assert status["services"]["collective"]["steps"] == 24
+    assert not any(
+        b"MARKER" in f.read_bytes() for f in owner.paths.state_dir.rglob("*") if f.is_file()
+    )
+    owner.stop()
+    nodes.append(Daemon(owner.paths.state_dir, "--data", str(private), *FLAGS))
+    assert finished(nodes[1:], 4) == {32}

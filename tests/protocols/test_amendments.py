@@ -1,0 +1,121 @@
+from dataclasses import replace
+
+import msgpack
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from murmura.node.host.identity import Identity
+from murmura.node.host.identity import verify_signature as verify
+from murmura.protocols.amendments.amendment import Access, Amendment, Phase
+from murmura.protocols.amendments.chain import _CONTEXT, Chain, Links, Signed
+from murmura.protocols.amendments.follower import Follower, Message
+from murmura.protocols.core import Received, Send
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run import run_from_plain
+
+OWNER, STRANGER = Identity(b"o" * 32), Identity(b"s" * 32)
+PLAIN = {
+    "name": "letters",
+    "mode": "collective",
+    "data": {"kind": "examples", "sha256": "0" * 64},
+    "security": {"owner_key": str(OWNER.peer_id)},
+}
+RUN = run_from_plain(PLAIN)
+EMPTY = Chain(RUN)
+
+
+def phase(**changes):
+    return Phase(**{"steps": 500, "lr": 0.001, "step": 100, "weights": "a" * 64} | changes)
+
+
+def link(chain, key=OWNER, **changes):
+    values = {"previous": chain.rank.digest, "owner": chain.owner, "author": key.peer_id}
+    return Signed.of(Amendment(**values | changes), key)
+
+
+def amended(chain, key=OWNER, **changes):
+    return chain.extended(link(chain, key, **changes), verify)
+
+
+def signed_plain(plain):
+    body = msgpack.packb(plain)
+    return Signed(body, OWNER.sign(_CONTEXT + body))
+
+
+def test_a_phase_changes_the_settings_and_keeps_the_run_id():
+    chain = amended(EMPTY, phase=phase())
+    run = chain.run
+    assert (run.training.steps, run.optimizer.lr, run.first_step) == (500, 0.001, 100)
+    assert run.optimizer.lr_min == pytest.approx(RUN.optimizer.lr_min / 3)
+    assert run.run_id == RUN.run_id != run.phase_id
+    assert amended(chain, access=Access(banned=(STRANGER.peer_id,))).run == run
+
+
+def test_gossip_peers_keep_talking_across_an_amendment_and_cannot_be_rewound():
+    chain = Chain(run_from_plain(PLAIN | {"mode": "gossip"}))
+    assert amended(chain, phase=phase(step=None, weights="")).run.phase_id == chain.original.run_id
+    with pytest.raises(RemoteProtocolError, match="does not suit"):
+        amended(chain, phase=phase())
+
+
+def test_after_a_handover_only_the_new_owner_extends_the_chain():
+    chain = amended(EMPTY, owner=STRANGER.peer_id)
+    assert amended(chain, STRANGER).rank > chain.rank
+    with pytest.raises(RemoteProtocolError, match="not signed"):
+        amended(chain, OWNER)
+
+
+def test_replays_gaps_and_other_runs_are_refused():
+    first, second = amended(amended(EMPTY)).links.links
+    for links in ((first, first), (second,), (second, first), (link(Chain(replace(RUN, seed=1))),)):
+        with pytest.raises(RemoteProtocolError, match="another run or position"):
+            EMPTY.verified_untrusted(Links(links), verify)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"data": PLAIN["data"] | {"pattern": "/home/member/diary"}},
+        {"data": PLAIN["data"] | {"kind": "text"}},
+        {"data": PLAIN["data"] | {"sha256": "../" * 21 + "x"}},
+        {"weights": "../" * 21 + "x"},
+        {"model": {"layers": 1000}},
+        {"steps": 100},
+    ],
+)
+def test_even_the_owner_cannot_name_a_path_or_an_impossible_run(change):
+    plain = msgpack.unpackb(link(EMPTY, phase=phase()).body)
+    plain["phase"] |= change
+    with pytest.raises(RemoteProtocolError, match="is invalid"):
+        EMPTY.extended(signed_plain(plain), verify)
+
+
+@given(
+    st.sampled_from(Phase.__slots__),
+    st.none() | st.integers(-1, 2**63) | st.floats() | st.text() | st.binary(),
+)
+def test_any_signed_value_gives_a_run_or_a_refusal(key, value):
+    plain = msgpack.unpackb(link(EMPTY, phase=phase()).body)
+    plain["phase"][key] = value
+    try:
+        run = EMPTY.extended(signed_plain(plain), verify).run
+    except RemoteProtocolError:
+        return
+    assert run.first_step < run.training.steps
+
+
+def test_a_refused_peer_learns_nothing_but_can_show_its_admission():
+    guest = STRANGER.peer_id
+    closed = amended(EMPTY, access=Access(allowlist=(OWNER.peer_id,)))
+    opened = amended(closed, access=Access(allowlist=(OWNER.peer_id, guest)))
+    stale = Follower(closed, closed, verify, closed.access.refuses)
+    refusal = Message(refused=True)
+    assert stale.handle(Received(0, guest, Message(rank=EMPTY.rank))) == [Send(guest, refusal)]
+    assert stale.handle(Received(0, guest, refusal)) == []
+
+    admitted = Follower(opened, opened, verify, opened.access.refuses)
+    (answer,) = admitted.handle(Received(0, OWNER.peer_id, refusal))
+    assert admitted.is_excluded
+    stale.handle(Received(0, guest, answer.message))
+    assert stale.chain.rank == opened.rank

@@ -1,0 +1,1 @@
+"""Amendments under kills, partitions, conflicts and forgeries."""
