@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 import trio
 
+from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import IsRelayed, nobody_is_relayed
@@ -130,6 +131,8 @@ class RunContext:
     """Whether we reach a peer through others only; of ourselves, whether that is how members reach us."""
     proven: Callable[[bytes], None] = lambda evidence: None
     """Told of evidence that a peer has lied (`protocols.verification.evidence`): the node bans it, and tells the others."""
+    contributions: Ledger = field(default_factory=Ledger)
+    """Takes the work that the mode accepts from each member."""
     fitting_stages: tuple[int, ...] = ()
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None

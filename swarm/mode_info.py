@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from murmura.protocols.contributions.ledger import Stepping
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.units import Unit
@@ -159,6 +160,8 @@ class ModeInfo:
     """What a step asks of so many nodes: `murmura plan` compares modes by it, and `measure` then names a sample's whole way."""
     shares_work: Callable[[RunSpec], bool] = lambda run: False
     """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""
+    stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"
+    """How members' work relates to the run's steps, which bounds their contributions."""
     scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
     """With how many nodes training begins."""

@@ -24,6 +24,7 @@ from hypercorn.utils import wrap_app
 
 from murmura.node.assembly.liveness import alive_problem, ready_problem, started_problem
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.status import build_status
 from murmura.node.errors import BusyError, ConfigError, NodeError, file_error
 from murmura.node.host.clock import unix_s
@@ -57,7 +58,7 @@ class HttpServer:
         app = build_app(
             Shown(
                 status=self._shared_status,
-                history=node.pace.history.columns,
+                history=lambda: history_of(node),
                 alive=functools.partial(alive_problem, node),
                 ready=functools.partial(ready_problem, node),
                 started=functools.partial(started_problem, node),

@@ -12,6 +12,7 @@ import trio
 from murmura.node.assembly.network import Network
 from murmura.node.assembly.pace import Pace
 from murmura.node.errors import NodeError
+from murmura.node.history.timeline import Timeline
 from murmura.node.host.clock import ClockSkew, WallClock
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.lag import LagMeter
@@ -28,6 +29,8 @@ from murmura.node.run.membership import Membership
 from murmura.node.security.banning import Banning
 from murmura.node.security.guests import Guests
 from murmura.node.services import Computes, ServiceGroup, Trains
+from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.contributions.report import Report
 from murmura.protocols.duplicate import Start
 from murmura.protocols.health import Health
 from murmura.protocols.ids import PeerID
@@ -124,6 +127,10 @@ class Node:
     """Whether others can dial this node."""
     overtime: Overtime = field(default_factory=Overtime)
     pace: Pace = field(default_factory=Pace)
+    timeline: Timeline = field(default_factory=Timeline)
+    ledger: Ledger = field(default_factory=Ledger)
+    contributions: Report = field(default_factory=Report)
+    """The ledger's table as of the last second, so that answering a request is cheap."""
     http: ReportsStatus | None = None
     """Metrics, health and the page, where the settings want them."""
     new_epoch: bool = False

@@ -1,10 +1,13 @@
-"""How training has gone since this node started, and how long the rest will take: for people, in bounded memory."""
+"""The curves of a run and the time that is left, in bounded memory."""
 
 from __future__ import annotations
 
+import math
 from collections import deque
+from collections.abc import Iterable
 from typing import Final
 
+from murmura.node.history.timeline import Record
 from murmura.node.http.history import History, Point
 from murmura.swarm.mode import Progress
 
@@ -24,6 +27,18 @@ class Pace:
         """None where it cannot be told."""
         self._seen: deque[tuple[float, int]] = deque()
         self._point_s = -POINT_EVERY_S
+        self._point: Point | None = None
+        self.earlier_s = 0.0
+        """The running time before this start."""
+
+    def restore(self, records: Iterable[Record]) -> None:
+        """Replace the curves with stored records."""
+        self.history, self._point = History(POINT_EVERY_S), None
+        for r in records:
+            self._point = Point(
+                r.at_s, r.step, r.loss, r.held_out_loss, r.samples_per_second, r.peers or 0
+            )
+            self.history.add(self._point)
 
     def take(self, at_s: float, progress: Progress) -> None:
         """Take how it goes.
@@ -34,17 +49,28 @@ class Pace:
         self.seconds_left = self._left_s(at_s, progress)
         if not progress.in_run or at_s - self._point_s < POINT_EVERY_S * 0.99:
             return
+        if not self._is_news(progress):
+            return
         self._point_s = at_s
-        self.history.add(
-            Point(
-                at_s=round(at_s, 1),
-                step=progress.step,
-                loss=progress.loss,
-                held_out_loss=progress.held_out_loss,
-                samples_per_second=progress.samples_per_second,
-                peers=progress.peers,
-            )
+        self._point = Point(
+            at_s=round(self.earlier_s + at_s, 1),
+            step=progress.step,
+            loss=progress.loss,
+            held_out_loss=progress.held_out_loss,
+            samples_per_second=progress.samples_per_second,
+            peers=progress.peers,
         )
+        self.history.add(self._point)
+
+    def _is_news(self, progress: Progress) -> bool:
+        """An idle or finished node must not crowd out the points of its training."""
+        last = self._point
+        if last is None or last.step is None or progress.step is None:
+            return True
+        if progress.step == last.step:
+            loss = progress.held_out_loss
+            return loss is not None and math.isfinite(loss) and loss != last.held_out_loss
+        return progress.step > last.step
 
     def _left_s(self, at_s: float, progress: Progress) -> float | None:
         step, seen = progress.step, self._seen

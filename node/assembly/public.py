@@ -11,6 +11,7 @@ from murmura.node.assembly.helping import answer_begin
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.punching import Punching
 from murmura.node.assembly.reaching import DialBack
+from murmura.protocols.contributions.report import REPORT_BYTES_MAX
 from murmura.protocols.frames import Limits
 from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.helping import BEGIN_SERVICE
@@ -18,7 +19,13 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.punching import INTRODUCE_SERVICE, PUNCH_SERVICE
 from murmura.protocols.reach import REACH_SERVICE
 from murmura.protocols.replies import SOFTWARE_VERSION, ErrorReply, Hello
-from murmura.protocols.run.public import RUN_SERVICE, STATUS_SERVICE, PublicStatus, RunReply
+from murmura.protocols.run.public import (
+    CONTRIBUTIONS_REQUEST,
+    RUN_SERVICE,
+    STATUS_SERVICE,
+    PublicStatus,
+    RunReply,
+)
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls import Service as WireService
@@ -28,6 +35,7 @@ from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 
 _SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
 """Questions of strangers are a few bytes."""
+_REPORTS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, tensors_max=0)
 _CHUNKS: Final = Limits(header_bytes_max=4096, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)
 """What we answer with."""
 
@@ -53,7 +61,7 @@ async def serve_public(node: Node, punching: Punching) -> None:
             name,
             answer=answer,
             accept=accept,
-            limits=_CHUNKS if name == FILES_SERVICE else _SMALL,
+            limits={FILES_SERVICE: _CHUNKS, STATUS_SERVICE: _REPORTS}.get(name, _SMALL),
             limits_for=lambda peer: _SMALL,
             guard=node.guard,
             rates=node.rates,
@@ -110,7 +118,10 @@ class _Status:
         private = self._node.membership.run_key is not None
         if private and _refusal(self._node, incoming.peer, incoming.hello, STATUS_SERVICE):
             return Answer(encode(PublicStatus()))
-        return Answer(encode(public_status(self._node)))
+        status = encode(public_status(self._node))
+        if incoming.message == CONTRIBUTIONS_REQUEST:
+            status["contributions"] = encode(self._node.contributions)
+        return Answer(status)
 
 
 class _Run:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import click
 
+from murmura.node.cli.contributions import contributions_text
 from murmura.node.modes import MODES
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.shown import duration, shown_all
@@ -18,6 +19,8 @@ _NAMED_MAX: Final = 8
 _SUPERVISION: Final = ("up", "restarts", "last_error")
 _SHOWN: Final = {
     "joining": ("members_known",),
+    "contributions": ("unit",),
+    "amendments": ("owner", "problem"),
     "clock": ("last_set_by_seconds",),
     "directory": ("state", "dht_peers", "records_stored"),
     "checkpoints": ("newest", "age_seconds", "count", "size_bytes", "problem"),
@@ -46,17 +49,26 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     if speed := _speed(section):
         yield f"speed      {speed}"
     if (sample := section.get("sample")) is not None:
-        yield f"writes     {sample['prompt']} | {sample['text']} (step {sample['step']:,})"
+        yield f"sample     {sample['prompt']} | {sample['text']} (step {sample['step']:,})"
     for warning in section.get("warnings", ()):
         yield f"warning    {warning}"
-    yield f"here       {', '.join(who_is_here(report))}{_skew(network)}"
+    yield f"members    {', '.join(who_is_here(report))}{_skew(network)}"
+    services = report["services"]
+    if accepted := contributions_text(services.get("contributions", {})):
+        yield f"accepted   {accepted}"
+    for item in services.get("amendments", {}).get("applied", ())[-1:]:
+        when = "" if item["step"] is None else f" at step {item['step']:,}"
+        yield f"amendment  {item['number']}{when}: {item['summary']}"
+    for name in ("history", "contributions"):
+        if problem := services.get(name, {}).get("problem"):
+            yield f"warning    {problem}"
     if reachable := _reachable(network):
         yield f"reachable  {reachable}"
     if network.get("no_way_in"):
         yield f"warning    {NO_WAY_IN}"
     if network.get("sent_bytes"):
         sent, received = (network[way] / 1e6 for way in ("sent_bytes", "received_bytes"))
-        yield f"traffic    {sent:,.0f} MB sent and {received:,.0f} MB received since it started"
+        yield f"traffic    {sent:,.0f} MB sent and {received:,.0f} MB received since startup"
     yield f"run        {run['name'] or '(not fetched yet)'} {run['run_id'][:8]} {run['mode'] or ''}".rstrip()
     yield f"state      {_state(report)} for {duration(life['since_seconds'])}: {life['reason']}"
     for reason in report["unhealthy_reasons"]:
@@ -99,7 +111,7 @@ def who_is_here(report: Mapping[str, Any]) -> Iterator[str]:
     if len(others) > _NAMED_MAX:
         yield f"{len(others) - _NAMED_MAX} more"
     if not others:
-        yield f"{network['peers']} peers connected" if network["peers"] else "nobody else yet"
+        yield f"{network['peers']} peers connected" if network["peers"] else "no other members yet"
 
 
 def _reachable(network: Mapping[str, Any]) -> str | None:
@@ -108,7 +120,7 @@ def _reachable(network: Mapping[str, Any]) -> str | None:
     if way == "through members":
         count = network["reachable_through"]
         return f"through {count} member{'s' if count > 1 else ''}"
-    return "no; `murmura doctor` says what to do" if way == "no" else way
+    return "no; `murmura doctor` suggests a fix" if way == "no" else way
 
 
 def _state(report: Mapping[str, Any]) -> str:
@@ -124,13 +136,13 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
         report["run"].get("seconds_left"),
     )
     if section.get("finished"):
-        how = "done, `murmura export PATH` writes the model"
+        how = "finished, `murmura export PATH` writes the model"
     elif section.get("waiting_for"):
-        how = f"waits for {section['waiting_for']}"
+        how = f"waiting for {section['waiting_for']}"
     elif not section.get("up") or step is None:
         return f"no: {report['life']['reason']}"
     elif steps is not None and step >= steps:
-        how = "done"
+        how = "finishing"
     else:
         how = "yes" if left_s is None else f"yes, {duration(left_s)} left"
     return how if step is None else f"{how}; step {step:,}" + (f" of {steps:,}" if steps else "")

@@ -22,7 +22,7 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from murmura.node.cli.render import status_lines
+from murmura.node.cli.render import section_of, status_lines
 from murmura.node.errors import NodeError
 from murmura.protocols.shown import duration, shown_all
 
@@ -54,7 +54,7 @@ class Watched:
         for key, seen in (("loss", self._loss), ("samples_per_second", self._rate)):
             if history is None:
                 values = [section.get(key)]
-            else:  # the daemon's history goes back to its start, so it replaces ours
+            else:  # the daemon's history covers the whole run, so it replaces ours
                 values = history[key]
                 seen.clear()
             seen.extend(v for v in values if isinstance(v, int | float) and math.isfinite(v))
@@ -85,20 +85,18 @@ class Watched:
         if (sample := section.get("sample")) is not None:
             parts.append(
                 Text.assemble(
-                    ("writes ", "dim"),
+                    ("sample ", "dim"),
                     (f"{sample['prompt']} ", "dim"),
                     sample["text"],
                     (f" (step {sample['step']:,})", "dim"),
                 )
             )
+        lines = list(status_lines(report, everything=True))
+        parts += [Text(line) for line in lines if line.startswith(("accepted ", "amendment "))]
         draw = _MAPS.get(report["run"]["mode"], _no_map)
-        parts.append(Panel(draw(report, section), title="the swarm", box=box.ROUNDED))
+        parts.append(Panel(draw(report, section), title="swarm", box=box.ROUNDED))
         # The first lines of the plain status are the headline above.
-        rest = [
-            line
-            for line in status_lines(report, everything=True)
-            if line.startswith(("resources", "address"))
-        ]
+        rest = [line for line in lines if line.startswith(("resources", "address"))]
         parts += [Text(line, style="dim", overflow="ellipsis", no_wrap=True) for line in rest[:2]]
         return Group(*parts)
 
@@ -146,6 +144,7 @@ def _headline(report: Mapping[str, Any]) -> Text:
     return Text.assemble(
         (run["name"] or "(not fetched yet)", "bold"),
         f"  {run['mode'] or ''} {run['run_id'][:8]}  ",
+        ("finished  " if section_of(report).get("finished") else "", "bold green"),
         (life["state"], "green" if report["healthy"] else "yellow"),
         f" for {duration(life['since_seconds'])}: {life['reason']}",
     )
@@ -158,7 +157,7 @@ def _figures(report: Mapping[str, Any], section: Mapping[str, Any]) -> Columns:
         ("loss", _figure(section.get("loss"))),
         ("validation loss", _held_out(report, section)),
         ("samples/s", _figure(section.get("samples_per_second"))),
-        ("in the run", _figure(section.get("peers"))),
+        ("peers", _figure(section.get("peers"))),
         ("left", _left(report)),
         ("role", str(section.get("role") or "-")),
     ]
@@ -172,8 +171,8 @@ def _figures(report: Mapping[str, Any], section: Mapping[str, Any]) -> Columns:
         facts.append(("best loss", f"{_figure(best)} at {section['best_step']:,}"))
     cells = [Text.assemble((f"{name} ", "dim"), (value, "bold")) for name, value in facts]
     waits = section.get("waiting_for")
-    if waits:
-        cells.append(Text.assemble(("waits for ", "dim"), str(waits)))
+    if waits and not section.get("finished"):
+        cells.append(Text.assemble(("waiting for ", "dim"), str(waits)))
     return Columns(cells, padding=(0, 3))
 
 
@@ -224,7 +223,7 @@ def _stages(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderable
 
 def _neighbours(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
     table = Table(box=box.SIMPLE, expand=True)
-    for name in ("neighbour", "models taken", "refused", "pushes taken", "last model"):
+    for name in ("neighbour", "received", "rejected", "delivered", "last model"):
         table.add_column(name, justify="left" if name == "neighbour" else "right")
     for row in section.get("members", ())[:_ROWS_MAX]:
         last_s = row.get("last_model_seconds")
@@ -249,7 +248,7 @@ def _experts(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderabl
 
 def _fragments(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
     table = Table(box=box.SIMPLE, expand=True)
-    for name in ("fragment", "numbers", "averaged after step", "steps since", "round"):
+    for name in ("fragment", "parameters", "averaged after step", "steps since", "round"):
         table.add_column(name, justify="left" if name == "fragment" else "right")
     for index, row in enumerate(section.get("fragments", ())[:_ROWS_MAX]):
         keys = ("numbers", "averaged_at_step", "steps_not_averaged", "round")

@@ -132,6 +132,8 @@ class NodeConfig:
     """Train while the machine runs on its battery."""
     schedule_idle_load: Annotated[float, Range(0.0, 1024.0)] | None = None
     """Pause while other programs keep more than so many cores busy."""
+    tensorboard_dir: Annotated[str, Size(0, 4096)] = ""
+    """Also write metrics here, as TensorBoard event files. Needs the extra `tensorboard`."""
     http_listen: Annotated[str, Size(0, 64)] = ""
     """A port of loopback, or an IP address and a port: metrics, health and a page. Empty: none; it costs 13 MB."""
     http_hosts: Annotated[tuple[Annotated[str, Size(1, 255)], ...], Size(0, 16)] = ()

@@ -1,4 +1,4 @@
-"""The curves of the page: how training went since this node started, in bounded memory. No clock, no IO."""
+"""The curves of the page: how training went, in bounded memory. No clock, no IO."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Point:
     """What was known at one moment; None where nothing was."""
 
     at_s: float
-    """Seconds since the node started."""
+    """The node's running time in this run, over all restarts."""
     step: int | None
     loss: float | None
     held_out_loss: float | None

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from murmura.node.errors import ConfigError, UnavailableError
 from murmura.node.host.clock import unix_s
+from murmura.protocols.contributions.report import REPORT_BYTES_MAX, summarize
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import (
     PREFIX_BYTES,
@@ -29,7 +30,13 @@ from murmura.protocols.handshake import (
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import Invite, InviteError, check_address, invite_from_text
 from murmura.protocols.replies import Hello
-from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
+from murmura.protocols.run.public import (
+    CONTRIBUTIONS_REQUEST,
+    STATUS_SERVICE,
+    DetailedStatus,
+    PublicStatus,
+    public_status_untrusted,
+)
 from murmura.protocols.schema import encode
 
 DEADLINE_S: Final = 10.0
@@ -39,8 +46,7 @@ AT_ONCE: Final = 32
 SCHEMA_VERSION: Final = 1
 """Of what is printed. Keys are only ever added."""
 PROTOCOL: Final = protocol_of(STATUS_SERVICE)
-_LIMITS: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
-"""A public status has about 400 bytes."""
+_LIMITS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, tensors_max=0)
 PIECE_BYTES: Final = PREFIX_BYTES + _LIMITS.header_bytes_max
 """Enough for one read: no frame of an honest answer is longer."""
 
@@ -96,6 +102,10 @@ def report(status: PublicStatus, skew_s: float | None) -> dict[str, Any]:
     facts = encode(status)
     del facts["time_s"]
     facts["run"] = str(status.run) if status.run else None
+    if isinstance(status, DetailedStatus):
+        table = status.contributions
+        facts["name"] = table.name or None
+        facts["contributions"] = summarize(table.entries, table.tokens_per_sample)
     skew = None if skew_s is None else round(skew_s, 3) + 0.0
     return {"schema_version": SCHEMA_VERSION, **facts, "clock_skew_seconds": skew}
 
@@ -119,7 +129,7 @@ class Question:
         """Return all that is sent. The node's clock is compared with the middle between this and its answer."""
         self._sent_s = unix_s()
         return encode_frame(FrameKind.HELLO, encode(self._hello)) + encode_frame(
-            FrameKind.REQUEST, {}
+            FrameKind.REQUEST, CONTRIBUTIONS_REQUEST
         )
 
     def receive(self, piece: bytes) -> tuple[PublicStatus, float | None] | None:

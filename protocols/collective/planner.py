@@ -24,6 +24,7 @@ from murmura.protocols.collective.plan import (
     Report,
     Share,
     Standby,
+    member_name,
 )
 from murmura.protocols.collective.recipe import (
     OVERLAP_MAX,
@@ -36,6 +37,7 @@ from murmura.protocols.collective.recipe import (
     outer_rates,
 )
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import PeerID
 
 SPEED_RATIO_MAX: Final = 8.0
 STANDBY_GAIN: Final = 1.1
@@ -135,6 +137,14 @@ def next_plan(
         step_s=min(SECONDS_MAX, max(steps_s)),
         stretch=stretch,
     )
+
+
+def accepted_samples(plan: Plan, claimed: Mapping[PeerID, float]) -> dict[PeerID, float]:
+    """Cap each member's work in a round at what the round's plan assigned to it."""
+    if not plan.shares:
+        return dict.fromkeys(claimed, (plan.cursor - plan.done) / len(claimed))
+    assigned = {share.name: share.backlog + share.count for share in plan.shares}
+    return {peer: min(int(n), assigned.get(member_name(peer), 0)) for peer, n in claimed.items()}
 
 
 def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:

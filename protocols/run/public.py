@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
+from murmura.protocols.contributions.report import Report
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RUN_BYTES_MAX
@@ -15,6 +16,8 @@ from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode
 
 STATUS_SERVICE: Final = "status"
 RUN_SERVICE: Final = "run"
+CONTRIBUTIONS_REQUEST: Final = {"contributions": True}
+"""Asks the `status` service for a DetailedStatus. Earlier releases ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +46,13 @@ class PublicStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DetailedStatus(PublicStatus):
+    """Sent only on request, because earlier releases refuse unknown keys."""
+
+    contributions: Report
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RunRequest:
     """Asks the `run` service for the canonical bytes of the run the stream's Hello names."""
 
@@ -56,8 +66,9 @@ class RunReply:
 
 def public_status_untrusted(message: Any) -> PublicStatus:
     """Read a status answer. Raises RemoteProtocolError only."""
+    detailed = isinstance(message, dict) and "contributions" in message
     try:
-        return decode(PublicStatus, message)
+        return decode(DetailedStatus if detailed else PublicStatus, message)
     except SchemaError as error:
         raise RemoteProtocolError(f"a malformed public status: {error}") from error
 

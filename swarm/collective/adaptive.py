@@ -17,8 +17,10 @@ from murmura.protocols.collective.events import (
     TrainStep,
 )
 from murmura.protocols.collective.plan import Plan
+from murmura.protocols.collective.planner import accepted_samples
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
+from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.info import OUTER
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.throughput import Throughput
@@ -123,6 +125,9 @@ class AdaptivePeer(CollectivePeer):
         self._driver.feed(
             TimedStep(trio.current_time(), trained.finite, samples, gradient_s, step_s - gradient_s)
         )
+
+    def _accepted_samples(self) -> dict[PeerID, float]:
+        return accepted_samples(self.core.plan, self._weights)
 
     def _evaluates_between(self, before: Plan, plan: Plan) -> bool:
         """A group evaluates after the same round, so that its members do not wait for each other.

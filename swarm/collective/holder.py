@@ -126,6 +126,10 @@ class Holder:
         """Return what an outer gradient counts, in which the core takes so many steps to be."""
         return float(steps)
 
+    def used(self, members: Sequence[PeerID], said: Sequence[float]) -> list[float]:
+        """Return the weights with which these members' updates enter the mean."""
+        return list(said)
+
     def difference(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""
         fits = self._room_bytes is None or 4 * self.fragments.size(fragment) <= self._room_bytes

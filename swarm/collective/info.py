@@ -23,6 +23,7 @@ INFO: Final = ModeInfo(
     name=MODE,
     summary="a whole model on every peer; groups average how far they have come, now and then (DiLoCo)",
     build="murmura.swarm.collective.mode:CollectiveMode",
+    stepping=lambda run: "shared" if run.settings(CollectiveSpec).recipe else "parallel",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "rounds", "rounds_missed"),
         *("last_round_seconds", "group", "bytes_per_step", "joined_early", "waiting_for"),

@@ -158,6 +158,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         """By fragment: here, and not applied yet."""
         self._groups: dict[int, tuple[bytes, ...]] = {}
         """Of these means."""
+        self._weights: dict[PeerID, float] = {}
+        """In the newest mean of fragment 0. Every fragment covers the same steps."""
         self._handed_in = {index: vector for index, (_, vector) in holder.unsure.items()}
         """By fragment: our outer gradient in the round that it is in, or was in last if that was missed."""
         holder.unsure = {}
@@ -317,14 +319,15 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
         nobody = not self._averager.core.contacts.live(now_s())
         if wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE):
-            self._arrived(wanted, vector, (self._context.me,), (wanted.note,))
+            self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
         self._handed_in[fragment] = vector
         averaged, may_count = await self._averaged(wanted, vector)
         if averaged is None:
             self._driver.feed(RoundMissed(now_s(), fragment, wanted.version, may_count))
         else:
-            self._arrived(wanted, averaged.encoded or averaged.mean, averaged.group, averaged.notes)
+            mean = averaged.encoded or averaged.mean
+            self._arrived(wanted, mean, averaged.group, averaged.notes, averaged.weights)
 
     async def _averaged(self, wanted: BeginRound, vector: Tensor) -> tuple[Averaged | None, bool]:
         """Average with others. None when that failed, or is not wanted any more; and whether our vector may count all the same."""
@@ -350,8 +353,15 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return None, may_count
 
     def _arrived(
-        self, wanted: BeginRound, mean: Vector, group: tuple[PeerID, ...], notes: tuple[bytes, ...]
+        self,
+        wanted: BeginRound,
+        mean: Vector,
+        group: tuple[PeerID, ...],
+        notes: tuple[bytes, ...],
+        weights: tuple[float, ...],
     ) -> None:
+        if wanted.fragment == 0:
+            self._weights = dict(zip(group, self._holder.used(group, weights), strict=True))
         self._means[wanted.fragment] = mean
         self._groups[wanted.fragment] = tuple(map(member_name, group))
         self.last_group = group
@@ -380,9 +390,15 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             log.warning("a mean is of no use: the outer step would not be finite")
             finite = False
         del mean  # the next step need not share the memory with it
+        if finite and fragment == 0:
+            self._context.contributions.accept(wanted.version, self._accepted_samples())
         self._driver.feed(MeanApplied(trio.current_time(), fragment, finite))
         if finite:
             await self._hooks.averaged()
+
+    def _accepted_samples(self) -> dict[PeerID, float]:
+        batch = self._context.run.training.batch
+        return {peer: steps * batch for peer, steps in self._weights.items()}
 
     async def _change_outer(self, change: Callable[[], None]) -> None:
         async with self._outer_lock:

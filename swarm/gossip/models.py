@@ -12,6 +12,7 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
+from murmura.protocols.gossip.messages import Push
 from murmura.protocols.gossip.pushes import ModelLayout
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.ids import PeerID
@@ -30,6 +31,7 @@ class Received:
     peer: PeerID
     vector: Tensor
     moments: Moments
+    push: Push | None = None
 
 
 class Models:

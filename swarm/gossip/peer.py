@@ -251,6 +251,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     async def _train(self) -> None:
         trained, evaluation = await self._run_batch(self._train_and_look)
         if trained.finite:
+            own = {self._context.me: self._context.run.training.batch}
+            self._context.contributions.accept(self._models.learner.trained, own)
             await self._hooks.stepped()
         self._hooks.trained(trained, evaluation)
         self._driver.feed(Trained(trio.current_time(), trained.finite))
@@ -296,6 +298,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         )
         self._hooks.averaged(done)
         refused = tuple(received[row][0] for row in done.refused)
+        for peer, model in received:
+            if done.finite and model.push and peer not in refused:
+                self._context.contributions.accept_model(peer, model.push.epoch, model.push.trained)
         self._driver.feed(Averaged(trio.current_time(), part, refused, done.finite))
 
     async def _roll_back(self) -> None:
@@ -367,7 +372,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             vector = from_wire(wire)
             measured = await self._codec.run(self._models.measure, vector, push.part)
             finite = measured.finite
-            self._models.received[handle] = ReceivedModel(incoming.peer, vector, measured)
+            self._models.received[handle] = ReceivedModel(incoming.peer, vector, measured, push)
         elif right:
             raise Refusal("busy", "this peer is still looking for its first model", 1.0)
         answered = self._answers[handle] = trio.Event()

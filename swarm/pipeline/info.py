@@ -85,6 +85,7 @@ INFO: Final = ModeInfo(
     name=MODE,
     summary="a model cut in stages, each held by several peers; all share every optimizer step (SWARM)",
     build="murmura.swarm.pipeline.mode:PipelineMode",
+    stepping=lambda run: "shared",
     shown=(
         *("stage", "step", "steps", "loss", "held_out_loss", "tokens_per_second"),
         *("members_by_stage", "waiting_for", "data_problem", "journal_problem"),

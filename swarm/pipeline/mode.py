@@ -484,6 +484,7 @@ class PipelineMode:
                 before = self._seconds_per_step
                 self._seconds_per_step = seconds if before is None else 0.8 * before + 0.2 * seconds
             self._step_s = now_s
+            self._credit(record)
             self._last_step = record
             self._steps_lately[record.step] = record
             self._steps_lately.pop(record.step - _STEPS_LATELY, None)
@@ -491,6 +492,13 @@ class PipelineMode:
                 self._held_out = record.held_out_loss
         self._record_validation(record)
         self._write_down(record)
+
+    def _credit(self, record: Record) -> None:
+        """A microbatch's samples are divided equally among the stages that computed it."""
+        each = self._context.run.training.batch / self._spec.microbatches / len(record.stages)
+        counted = dict.fromkeys(record.view, 0) | record.counted
+        samples = {peer: each * ids.bit_count() for peer, ids in counted.items()}
+        self._context.contributions.accept(record.step, samples)
 
     def _record_validation(self, record: Record) -> None:
         store = self._context.keeper.best

@@ -15,6 +15,8 @@ from murmura.node.amendments.store import Store
 from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NodeError
+from murmura.node.history.contributions import read_ledger
+from murmura.node.history.model_card import write_credits
 from murmura.node.host.clock import unix_s
 from murmura.node.modes import info_of
 from murmura.node.run.disk import checkpoint_bytes, checkpoint_folders
@@ -299,6 +301,7 @@ def _export(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
             " `murmura run` resumes the run or catches up with its peers"
         )
+    warnings += write_credits(path, spec, facts["step"], read_ledger(runs[0].folder).entries)
     for warning in warnings:
         click.echo(warning, err=True)
     return facts

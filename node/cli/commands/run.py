@@ -78,6 +78,7 @@ _SETTINGS = {
         "notices_address": ("URL", "Metadata server to poll instead of 169.254.169.254."),
     },
     "Monitoring": {
+        "tensorboard_dir": ("DIR", "Write metrics for TensorBoard to this directory."),
         "http_listen": (
             "[IP:]PORT",
             "Serve metrics, health checks and the dashboard; IP defaults to loopback.",

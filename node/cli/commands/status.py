@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
+from murmura.node.cli.contributions import contributions_text
 from murmura.node.cli.options import connect, json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import ControlError
@@ -99,6 +100,7 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
     if as_json:
         print_json(report)
         return exit_codes.OK
+    report["contributions"] = contributions_text(report.get("contributions", {})) or None
     facts = {k: v for k, v in report.items() if v is not None and k != "schema_version"}
     if not facts:
         click.echo("the node is up; its run is private, so pass --join INVITE for details")

@@ -102,7 +102,7 @@ class Speed:
 
 def table_lines(rows: Sequence[Row], speeds: dict[str, float]) -> list[str]:
     """Return the table as plain lines; one look alone knows no speeds."""
-    lines = [_COLUMNS, *(_cells(row, speeds) for row in rows)]
+    lines = _grid(rows, speeds)
     if not speeds:
         speed = _COLUMNS.index("steps/min")
         lines = [(*line[:speed], *line[speed + 1 :]) for line in lines]
@@ -119,19 +119,46 @@ def _table(rows: Sequence[Row], speeds: dict[str, float]) -> Table:
 
     answered = sum(row["status"] is not None for row in rows)
     table = Table(title=f"{answered} of {len(rows)} nodes responding", expand=True)
-    for name in _COLUMNS:
+    header, *lines = _grid(rows, speeds)
+    for name in header:
         table.add_column(
-            name, justify="right" if name in ("step", "steps/min", "peers") else "left"
+            name, justify="right" if name in ("step", "steps/min", "peers", "accepted") else "left"
         )
-    for row in rows:
+    for row, cells in zip(rows, lines, strict=True):
         style = "red" if row["status"] is None else ""
         # Text: what nodes say of themselves is never markup.
-        table.add_row(*(Text(cell) for cell in _cells(row, speeds)), style=style)
+        table.add_row(*(Text(cell) for cell in cells), style=style)
     return table
 
 
+def _grid(rows: Sequence[Row], speeds: dict[str, float]) -> list[tuple[str, ...]]:
+    """Return the header and a line for each node."""
+    accepted = _accepted(rows)
+    if not accepted:
+        return [_COLUMNS, *(_cells(row, speeds) for row in rows)]
+    lines = [(*_cells(row, speeds), accepted.get(_peer_id(row), "-")) for row in rows]
+    return [(*_COLUMNS, "accepted"), *lines]
+
+
+def _accepted(rows: Sequence[Row]) -> dict[str, str]:
+    """Return the median of what the other nodes have recorded for each peer."""
+    statuses = {_peer_id(row): row["status"] for row in rows if row["status"]}
+    figures: dict[str, list[tuple[int, str]]] = {}
+    for witness, status in statuses.items():
+        table = status.get("contributions", {})
+        for peer, entry in {e["peer_id"]: e for e in table.get("contributors", ())}.items():
+            if peer != witness and statuses.get(peer, status)["run"] == status["run"]:
+                figures.setdefault(peer, []).append((entry["accepted"], table["unit"]))
+    medians = {peer: sorted(found)[(len(found) - 1) // 2] for peer, found in figures.items()}
+    return {peer: f"{count:,} {unit}" for peer, (count, unit) in medians.items()}
+
+
+def _peer_id(row: Row) -> str:
+    return str(row["address"].rpartition("/")[2])
+
+
 def _cells(row: Row, speeds: dict[str, float]) -> tuple[str, ...]:
-    name = row["address"].rpartition("/")[2][-8:]
+    name = _peer_id(row)[-8:]
     status = row["status"]
     if status is None:
         return (name, shown(row["problem"]), *[""] * (len(_COLUMNS) - 2))
@@ -139,7 +166,7 @@ def _cells(row: Row, speeds: dict[str, float]) -> tuple[str, ...]:
         return (name, "up; its run is private", *[""] * (len(_COLUMNS) - 2))
     speed = speeds.get(row["address"])
     values = (
-        name,
+        status.get("name") or name,
         status["state"],
         None if status["state_seconds"] is None else duration(status["state_seconds"]),
         status["run_name"],

@@ -5,6 +5,10 @@
 const STATUS_MS = 2000;
 const CURVES_EVERY = 5; // statuses
 const SLOW_MS = 15000; // while the node does not answer
+const OPEN_ENDED = 1e9; // steps; a script's run may have no real end
+const MARKS_LISTED = 12;
+const SYMBOLS = { join: "▼", amendment: "◆", best: "★" };
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const SVG = "http://www.w3.org/2000/svg";
 
 const byId = (id) => document.getElementById(id);
@@ -47,7 +51,7 @@ const hues = new Map();
 
 // Neighbours in this order are far apart on the circle, so that few peers never look alike.
 function hue(peer) {
-  if (!hues.has(peer)) hues.set(peer, (hues.size * 137.5) % 360);
+  if (!hues.has(peer)) hues.set(peer, (140 + hues.size * 137.5) % 360);
   return hues.get(peer);
 }
 
@@ -58,53 +62,93 @@ function coloured(element, peer) {
 
 // --- curves ---
 
-function chart(box, times, series, label) {
-  const width = Math.max(260, box.clientWidth), height = 190, left = 52, bottom = 20, top = 6; // in pixels of the page
-  const values = series.flatMap(({ values }) => values.filter((value) => value !== null));
-  if (values.length < 2) return void box.replaceChildren(make("p", { class: "note" }, "nothing to draw yet"));
-  let [low, high] = [Math.min(...values), Math.max(...values)];
-  if (low === high) [low, high] = [low - Math.abs(low || 1) * 0.1, high + Math.abs(high || 1) * 0.1];
-  const [first, last] = [times[0], Math.max(times[times.length - 1], times[0] + 1)];
-  const x = (time) => left + ((time - first) / (last - first)) * (width - left - 4);
-  const y = (value) => top + ((high - value) / (high - low)) * (height - top - bottom);
+// Round values between low and high, about `count` of them.
+function ticks(low, high, count, smallest = 0) {
+  const rough = Math.max((high - low) / count, smallest), power = 10 ** Math.floor(Math.log10(rough));
+  const size = power * [1, 2, 5, 10].find((factor) => factor * power >= rough);
+  const first = Math.ceil(low / size);
+  return Array.from({ length: Math.floor(high / size) - first + 1 }, (_, index) => (first + index) * size);
+}
+
+// Each series has points [step, value]. The x axis ends at the run's last step.
+function chart(box, series, { label, steps, marks = [], logarithmic = false }) {
+  const width = Math.max(240, box.clientWidth), height = box.clientHeight, left = 46, right = 18, bottom = 22, top = 18;
+  const points = series.flatMap((line) => line.points);
+  if (!points.length) return void box.replaceChildren(make("p", { class: "note" }, "No data yet."));
+  const values = points.map(([, value]) => value);
+  const positions = [...points.map(([step]) => step), ...marks.map((mark) => mark.step)];
+  let [low, high] = [Math.min(...values, logarithmic ? Infinity : 0), Math.max(...values)];
+  if (high - low < 1e-6) [low, high] = [low - Math.abs(low || 1) * 0.1, high + Math.abs(high || 1) * 0.1];
+  const [scale, unscale] = logarithmic && low > 0 ? [Math.log, Math.exp] : [Number, Number];
+  const first = Math.min(...positions), last = Math.max(...positions, first + 1, steps < OPEN_ENDED ? steps : 0);
+  const x = (step) => left + ((step - first) / (last - first)) * (width - left - right);
+  const y = (value) => top + ((scale(high) - scale(value)) / (scale(high) - scale(low))) * (height - top - bottom);
   const svg = draw("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
-  for (const value of [high, (high + low) / 2, low]) {
-    svg.append(draw("line", { class: "grid", x1: left, x2: width, y1: y(value), y2: y(value) }));
-    svg.append(draw("text", { x: left - 6, y: y(value) + 4, "text-anchor": "end" }, figure(Number(value.toPrecision(3)))));
+  for (const share of [0, 1 / 3, 2 / 3, 1]) {
+    const value = unscale(scale(low) + share * (scale(high) - scale(low)));
+    svg.append(draw("line", { class: "grid", x1: left, x2: width - right, y1: y(value), y2: y(value) }));
+    svg.append(draw("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, COMPACT.format(value)));
   }
-  svg.append(draw("text", { x: left, y: height - 4 }, `${duration(first)} after its start`));
-  svg.append(draw("text", { x: width, y: height - 4, "text-anchor": "end" }, duration(last)));
-  for (const { values: line, name } of series) {
-    let path = "", pen = "M";
-    line.forEach((value, index) => {
-      if (value === null) return;
-      path += `${pen}${x(times[index]).toFixed(1)} ${y(value).toFixed(1)}`;
-      pen = "L";
-    });
-    if (path) svg.append(draw("path", { class: name, d: path }));
+  for (const step of ticks(first, last, width / 70, 1))
+    svg.append(draw("text", { x: x(step), y: height - 4, "text-anchor": "middle" }, figure(step)));
+  for (const mark of marks) {
+    const group = draw("g", { class: `mark ${mark.kind}` }), at = x(mark.step);
+    group.append(
+      draw("title", {}, markText(mark)),
+      draw("line", { x1: at, x2: at, y1: top - 4, y2: height - bottom }),
+      draw("text", { x: at, y: 11, "text-anchor": "middle" }, SYMBOLS[mark.kind]),
+    );
+    svg.append(group);
+  }
+  for (const { points: line, name } of series) {
+    const corners = line.map(([step, value]) => `${x(step).toFixed(1)} ${y(value).toFixed(1)}`);
+    if (line.length > 1) svg.append(draw("path", { class: name, d: `M${corners.join("L")}` }));
+    for (const [step, value] of line.slice(-1)) svg.append(draw("circle", { class: name, cx: x(step), cy: y(value), r: 3 }));
   }
   box.replaceChildren(svg);
 }
 
-function showCurves(curves) {
-  chart(byId("loss"), curves.at_s, [
-    { values: curves.loss, name: "first" }, { values: curves.held_out_loss, name: "second" },
-  ], "Loss since this node started");
-  chart(byId("rate"), curves.at_s, [{ values: curves.samples_per_second, name: "first" }], "Samples per second since this node started");
+const markText = (mark) => `step ${figure(mark.step)}: ${mark.text}`;
+
+function showCurves(curves, steps) {
+  const column = (key) => curves.step.map((step, index) => [step, curves[key][index]]).filter((point) => !point.includes(null));
+  const { marks = [], validation = column("held_out_loss") } = curves;
+  const losses = [{ points: column("loss"), name: "first" }, { points: validation, name: "second" }];
+  chart(byId("loss"), losses, { label: "Training and validation loss by step", steps, marks, logarithmic: true });
+  chart(byId("rate"), [{ points: column("samples_per_second"), name: "first" }], { label: "Samples per second by step", steps });
+  const listed = marks.filter((mark, index) => mark.kind === "best" || index >= marks.length - MARKS_LISTED);
+  byId("marks").replaceChildren(
+    ...listed.map((mark) => make("li", {}, make("span", { class: `mark ${mark.kind}` }, SYMBOLS[mark.kind]), ` ${markText(mark)}`)),
+  );
+}
+
+// --- contributions ---
+
+function showContributions({ unit = "tokens", contributors = [] } = {}, own) {
+  const total = contributors.reduce((sum, row) => sum + row.accepted, 0);
+  byId("contributions-note").textContent = contributors.length
+    ? `Accepted ${unit} were recorded by other members. Unconfirmed ${unit}, such as those trained alone, are self-reported.`
+    : "No work has been accepted yet.";
+  byId("contributions").hidden = !contributors.length;
+  byId("contributors").replaceChildren(...contributors.map((row) => {
+    const share = total ? `${Math.round((100 * row.accepted) / total)}%` : "–";
+    const cells = [peerChip(row.peer_id, own), figure(row.accepted), share, figure(row.unconfirmed || null)];
+    return make("tr", {}, ...cells.map((cell) => make("td", {}, cell)));
+  }));
 }
 
 // --- the map, one for each mode ---
 
 function peerChip(peer, own) {
   const classes = peer === own ? "peer own" : "peer";
-  return coloured(make("span", { class: classes, title: peer }, short(peer)), peer);
+  return coloured(make("bdi", { class: classes, title: peer }, short(peer)), peer);
 }
 
 function stagesMap(section, own) {
   const box = make("div", { class: "stages" });
   (section.members_by_stage || []).forEach((count, stage) => {
     const members = (section.members || []).filter((member) => member.stage === stage);
-    const column = make("div", { class: count ? "stage" : "stage empty" }, make("h3", {}, `stage ${stage} · ${count || "nobody"}`));
+    const column = make("div", { class: count ? "stage" : "stage empty" }, make("h3", {}, `stage ${stage} · ${count || "no hosts"}`));
     column.append(...members.map((member) => peerChip(member.peer_id, own)));
     box.append(column);
   });
@@ -124,13 +168,13 @@ function ringMap(section, own) {
     const [x, y] = [150 * Math.cos(angle), 112 * Math.sin(angle)];
     svg.append(draw("line", { x1: 0, y1: 0, x2: x, y2: y, "stroke-width": 1 + (4 * (member.models || 0)) / most }));
     const dot = coloured(draw("circle", { cx: x, cy: y, r: 9 }), member.peer_id);
-    dot.append(draw("title", {}, `${member.peer_id}: ${figure(member.models)} models taken from it`));
+    dot.append(draw("title", {}, `${member.peer_id}: ${figure(member.models)} models received`));
     dots.push(dot, draw("text", { x, y: y + 24, "text-anchor": "middle" }, short(member.peer_id)));
   });
   svg.append(...dots, draw("circle", { class: "own", r: 12 }), draw("text", { y: 28, "text-anchor": "middle" }, "this node"));
   const box = make("div", { class: "ring" });
   box.append(svg);
-  return [box, "This node and its neighbours: the thicker a line, the more models came over it."];
+  return [box, "This node and its neighbours: thicker lines have delivered more models."];
 }
 
 function expertsMap(section, own) {
@@ -143,26 +187,26 @@ function expertsMap(section, own) {
       if (!row.expert.startsWith(`${layer}.`)) continue;
       const host = row.hosts[0];
       const classes = ["expert", row.here ? "own" : "", host ? "" : "lost"].join(" ");
-      const cell = make("div", { class: classes, title: `${row.expert}: ${host ? short(host) : "nobody"}` });
+      const cell = make("div", { class: classes, title: `${row.expert}: ${host ? short(host) : "no host"}` });
       cells.append(host ? coloured(cell, host) : cell);
     }
     box.append(make("div", { class: "layer" }, make("h3", {}, String(layer)), cells));
   }
   const legend = make("p", {}, ...new Set((section.table || []).flatMap((row) => row.hosts.slice(0, 1))));
   legend.replaceChildren(...[...legend.childNodes].map((node) => peerChip(node.textContent, own)));
-  return [make("div", {}, box, legend), "Each square is an expert in the colour of its host. Outlined: on this node. Hatched: nobody's."];
+  return [make("div", {}, box, legend), "Each square is an expert in the colour of its host. Outlined: on this node. Hatched: no host."];
 }
 
 function fragmentsMap(section, own) {
   const box = make("div", { class: "stages" });
   (section.fragments || []).forEach((fragment, index) => {
-    const facts = [`averaged after step ${figure(fragment.averaged_at_step)}`, `${figure(fragment.steps_not_averaged)} steps since`];
+    const facts = [`averaged after step ${figure(fragment.averaged_at_step)}`, `${figure(fragment.steps_not_averaged)} local steps since`];
     if (fragment.round !== "none") facts.push(fragment.round);
-    box.append(make("div", { class: "stage" }, make("h3", {}, `outer/${index}`), ...facts.map((fact) => make("p", {}, fact))));
+    box.append(make("div", { class: "stage" }, make("h3", {}, section.fragments.length > 1 ? `fragment ${index + 1}` : "whole model"), ...facts.map((fact) => make("p", {}, fact))));
   });
   const members = make("p", {});
   members.replaceChildren(...(section.members || []).map((member) => peerChip(member.peer_id, own)));
-  return [make("div", {}, box, members), "Each box is a fragment of the model, averaged by itself; below, with whom."];
+  return [make("div", {}, box, members), "When the model was last averaged, and the other members."];
 }
 
 const MAPS = { pipeline: stagesMap, gossip: ringMap, collective: fragmentsMap, moe: expertsMap };
@@ -171,12 +215,12 @@ const MAPS = { pipeline: stagesMap, gossip: ringMap, collective: fragmentsMap, m
 
 // Key in the mode's section, what it is called, and its unit. A test holds the units against those of the metrics.
 const PARTS = [
-  ["role", "role"], ["synced", "has its state"], ["leading", "leads the run"], ["microbatches_counted", "microbatches counted"],
-  ["calls_served", "calls served"], ["queue", "tasks waiting"], ["accuracy", "accuracy", "%"], ["averages", "averages"],
+  ["role", "role"], ["synced", "synchronized"], ["leading", "leader"], ["microbatches_counted", "microbatches counted"],
+  ["calls_served", "calls served"], ["queue", "queued tasks"], ["accuracy", "accuracy", "%"], ["averages", "averages"],
   ["rounds", "rounds averaged"], ["rounds_missed", "rounds missed"], ["group", "peers in the last round"],
-  ["pushes_taken", "models taken by neighbours"], ["models_refused", "models refused"], ["partition", "its data"],
-  ["experts_hosted", "experts here"], ["experts_adopted", "experts adopted"], ["calls", "calls of experts"],
-  ["call_p50_ms", "a call", "ms"], ["staleness", "staleness"], ["waiting_for", "waits for"],
+  ["pushes_taken", "models delivered"], ["models_refused", "models rejected"], ["partition", "data partition"],
+  ["experts_hosted", "experts hosted"], ["experts_adopted", "experts adopted"], ["calls", "expert calls"],
+  ["call_p50_ms", "median call latency", "ms"], ["staleness", "staleness"], ["waiting_for", "waiting for"],
 ];
 
 function list(box, rows) {
@@ -188,12 +232,12 @@ function list(box, rows) {
 function showFigures(status, section) {
   const { step, steps } = section;
   const rows = [
-    ["step", steps ? `${figure(step)} of ${figure(steps)}` : figure(step)], ["loss", figure(section.loss)],
-    ["held-out loss", figure(section.held_out_loss)], ["samples per second", figure(section.samples_per_second)],
-    ["peers in the run", figure(section.peers)], ["connected", figure(status.network.peers)],
-    ["time left", status.run.seconds_left == null ? "–" : duration(status.run.seconds_left)],
+    ["step", steps ? `${figure(step)} of ${figure(steps)}` : figure(step)], ["training loss", figure(section.loss)],
+    ["validation loss", figure(section.held_out_loss)], ["samples per second", figure(section.samples_per_second)],
+    ["members", figure(section.peers)],
   ];
-  if (section.speedup != null) rows.push(["throughput over this machine alone", `${section.speedup.toFixed(1)}×`]);
+  if (!section.finished) rows.push(["time left", status.run.seconds_left == null ? "–" : duration(status.run.seconds_left)]);
+  if (section.speedup != null) rows.push(["speedup", `${section.speedup.toFixed(1)}×`]);
   if (section.local_batch != null) {
     rows.push(["local batch", figure(section.local_batch)], ["round length", `${section.round_seconds.toFixed(1)} s`]);
   }
@@ -209,7 +253,7 @@ function showFigures(status, section) {
 function showSample(sample) {
   byId("writing").hidden = !sample;
   if (!sample) return;
-  byId("writing-title").textContent = `What it writes after step ${figure(sample.step)}`;
+  byId("writing-title").textContent = `Sample at step ${figure(sample.step)}`;
   byId("prompt").textContent = sample.prompt;
   byId("written").textContent = sample.text;
 }
@@ -217,25 +261,30 @@ function showSample(sample) {
 function showStatus(status) {
   const { node, run, life, resources } = status;
   const section = status.services[run.mode] || {};
-  names = { ...status.network.names, ...(node.name && { [node.peer_id]: node.name }) };
+  const { contributions, history } = status.services;
+  const credited = Object.fromEntries((contributions?.contributors ?? []).map((row) => [row.peer_id, row.name]));
+  names = { ...credited, ...status.network.names, ...(node.name && { [node.peer_id]: node.name }) };
   byId("run").textContent = run.name || "not fetched yet";
-  document.title = `${run.name || "Murmura"} · ${life.state}`;
+  document.title = `${run.name || "Murmura"} · ${section.finished ? "finished" : life.state}`;
   byId("mode").textContent = [run.mode, run.run_id.slice(0, 8), run.private ? "private" : ""].filter(Boolean).join(" · ");
   const badge = byId("state");
-  badge.textContent = `${life.state} for ${duration(life.since_seconds)}`;
+  badge.textContent = section.finished ? "finished" : `${life.state} for ${duration(life.since_seconds)}`;
   badge.className = status.healthy ? "badge good" : "badge bad";
   showMessages("problems", status.unhealthy_reasons);
-  showMessages("warnings", section.warnings ?? []);
+  showMessages("warnings", [...(section.warnings ?? []), history?.problem, contributions?.problem].filter(Boolean));
+  byId("finished").hidden = !section.finished;
+  showContributions(contributions, node.peer_id);
   showFigures(status, section);
   showSample(section.sample);
-  const [map, note] = MAPS[run.mode] && section.members ? MAPS[run.mode](section, node.peer_id) : ["", "It has not begun to train yet."];
+  const [map, note] = MAPS[run.mode] && section.members ? MAPS[run.mode](section, node.peer_id) : ["", "Training has not started yet."];
   byId("map").replaceChildren(map);
   byId("map-note").textContent = note;
-  list(byId("part"), PARTS.map(([key, name, unit]) => [name, section[key], unit]));
+  const facts = section.finished ? { ...section, waiting_for: null } : section;
+  list(byId("part"), PARTS.map(([key, name, unit]) => [name, facts[key], unit]));
   list(byId("machine"), [
     ["memory", resources.memory_bytes && `${Math.round(resources.memory_bytes / 2 ** 20)} MB`],
-    ["compute threads", status.limits.threads], ["processor time", resources.cpu_seconds && duration(resources.cpu_seconds)],
-    ["files open", resources.descriptors], ["loop lag", resources.loop_lag_p99_ms, "ms"], ["up for", duration(node.uptime_seconds)],
+    ["compute threads", status.limits.threads], ["CPU time", resources.cpu_seconds && duration(resources.cpu_seconds)],
+    ["connected peers", status.network.peers], ["open files", resources.descriptors], ["loop lag", resources.loop_lag_p99_ms, "ms"], ["uptime", duration(node.uptime_seconds)],
     ...node.addresses.slice(0, 3).map((address) => ["address", address]),
   ]);
   byId("footer").textContent = `${node.peer_id} · murmura ${node.version} · ${status.time}`;
@@ -249,7 +298,7 @@ function showMessages(id, messages) {
 
 async function ask(path) {
   const answer = await fetch(path, { signal: AbortSignal.timeout(10000) });
-  if (!answer.ok) throw new Error(`the node answers ${answer.status}: ${(await answer.text()).trim()}`);
+  if (!answer.ok) throw new Error(`the node returned HTTP ${answer.status}: ${(await answer.text()).trim()}`);
   return answer.json();
 }
 
@@ -257,13 +306,18 @@ async function turn(count) {
   let wait = STATUS_MS;
   if (!document.hidden) {
     try {
-      showStatus(await ask("/api/status"));
-      if (count % CURVES_EVERY === 0) showCurves(await ask("/api/history"));
+      const status = await ask("/api/status");
+      showStatus(status);
+      if (count % CURVES_EVERY === 0) {
+        const curves = await ask("/api/history");
+        window.onresize = () => showCurves(curves, status.services[status.run.mode]?.steps);
+        window.onresize();
+      }
     } catch (error) {
       const badge = byId("state");
-      badge.textContent = "no answer";
+      badge.textContent = "not responding";
       badge.className = "badge bad";
-      showMessages("problems", [error.name === "TypeError" ? "the node does not answer; what is shown is old" : error.message]);
+      showMessages("problems", [error.name === "TypeError" ? "the node is not responding; this data is out of date" : error.message]);
       wait = SLOW_MS;
       count = -1; // the curves first, once it is back
     }

@@ -36,3 +36,10 @@ def test_only_a_node_that_trains_leaves_points() -> None:
     for second in range(1, 9):
         pace.take(float(second), Progress(in_run=True, step=second, loss=1.0))
     assert pace.history.columns()["step"] == [1, 3, 5, 7]
+
+
+def test_a_finished_node_keeps_the_curve_of_its_training() -> None:
+    pace = Pace()
+    for second in range(0, 10_000, 2):
+        pace.take(float(second), Progress(in_run=True, step=min(second, 6), loss=1.0))
+    assert pace.history.columns()["step"] == [0, 2, 4, 6]

@@ -15,8 +15,8 @@ def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong()
     assert list(status_lines(STATUS)) == [
         "training   no: no peer for 31 s",
         "loss       2.346",
-        "here       attic, alone since 2026-08-23T10:14:31.000Z, clock off by -0.7 s",
-        "traffic    1,500 MB sent and 900 MB received since it started",
+        "members    attic, alone since 2026-08-23T10:14:31.000Z, clock off by -0.7 s",
+        "traffic    1,500 MB sent and 900 MB received since startup",
         "run        try abababab pipeline",
         "state      isolated for 1 min 2 s: no peer for 31 s",
         "problem    isolated: no peer for 31 s; see services.joining.dialled",
@@ -34,7 +34,7 @@ def test_a_node_that_trains_says_how_long_how_good_and_with_whom() -> None:
     assert list(status_lines(report))[:3] == [
         "training   yes, 1 h 0 min left; step 41 of 120",
         "loss       2.346, validation loss 2.5",
-        r"here       attic, cellar\x1b[2J, AAAAAAAA, clock off by -0.7 s",
+        r"members    attic, cellar\x1b[2J, AAAAAAAA, clock off by -0.7 s",
     ]
 
 
@@ -42,7 +42,7 @@ def test_what_a_model_writes_is_shown_as_text() -> None:
     report = copy.deepcopy(STATUS)
     sample = {"step": 40, "prompt": "Dear", "text": "friend,\x1b[2J \u202eolleh"}
     report["services"]["pipeline"]["sample"] = sample
-    assert r"writes     Dear | friend,\x1b[2J \u202eolleh (step 40)" in status_lines(report)
+    assert r"sample     Dear | friend,\x1b[2J \u202eolleh (step 40)" in status_lines(report)
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_what_a_model_writes_is_shown_as_text() -> None:
         ("yes", "yes"),
         ("by port mapping", "by port mapping"),
         ("through members", "through 3 members"),
-        ("no", "no; `murmura doctor` says what to do"),
+        ("no", "no; `murmura doctor` suggests a fix"),
     ],
 )
 def test_a_node_says_how_others_reach_it_and_whom_it_reaches_through_others(
@@ -64,7 +64,7 @@ def test_a_node_says_how_others_reach_it_and_whom_it_reaches_through_others(
         "alone_since": None, "reachable": way, "reachable_through": 3, "relayed_peers": [other],
     }  # fmt: skip
     assert list(status_lines(report))[2:4] == [
-        "here       attic, AAAAAAAA (relayed), clock off by -0.7 s",
+        "members    attic, AAAAAAAA (relayed), clock off by -0.7 s",
         f"reachable  {shown}",
     ]
 
@@ -119,3 +119,15 @@ def test_a_node_that_has_a_page_says_where() -> None:
     report = copy.deepcopy(STATUS)
     report["network"]["http"] = {"address": "127.0.0.1:4002", "connections": 0}
     assert "page       http://127.0.0.1:4002/" in list(status_lines(report))
+
+
+def test_contributions_and_the_latest_amendment_are_shown() -> None:
+    report = copy.deepcopy(STATUS)
+    row = {"peer_id": PEER, "name": "a\x1b", "accepted": 4096, "unconfirmed": 64}
+    applied = [{"number": n, "step": 1000 * n, "summary": "more steps"} for n in (1, 2)]
+    report["services"]["contributions"] = {"unit": "tokens", "contributors": [row]}
+    report["services"]["amendments"] = {"applied": applied}
+    assert list(status_lines(report))[3:5] == [
+        r"accepted   a\x1b 4,096 tokens (+64 unconfirmed)",
+        "amendment  2 at step 2,000: more steps",
+    ]

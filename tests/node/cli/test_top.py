@@ -52,3 +52,16 @@ def test_speed_is_since_first_seen_and_begins_anew_when_a_step_goes_back() -> No
     assert speed.saw([row(ALICE, step=20)], 60.0) == {ALICE: 10.0}
     assert speed.saw([row(ALICE, step=5)], 120.0) == {}
     assert speed.saw([row(ALICE, step=6)], 180.0) == {ALICE: 1.0}
+
+
+def test_a_node_is_named_and_its_contribution_comes_from_the_others() -> None:
+    def table(alice: int, bob: int) -> dict[str, Any]:
+        counts = {ALICE: alice, BOB: bob}.items()
+        rows = [{"peer_id": who.rpartition("/")[2], "accepted": n} for who, n in counts]
+        return {"unit": "tokens", "contributors": rows}
+
+    alice = row(ALICE, run="ab", name="attic\x1b", contributions=table(10**9, 2000))
+    bob = row(BOB, run="ab", contributions=table(1000, 10**9))
+    lines = table_lines([alice, bob], {})
+    assert [line.split("  ")[-1] for line in lines] == ["accepted", "1,000 tokens", "2,000 tokens"]
+    assert lines[1].startswith("attic\\x1b ")

@@ -251,3 +251,38 @@ def test_another_page_cannot_read_the_node(opened: Any) -> None:
             f"http://127.0.0.1:{port}/api/status",
         )
     assert read == "refused"
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_a_finished_run_shows_its_history_and_contributors(
+    opened: Any, monkeypatch: pytest.MonkeyPatch, width: int
+) -> None:
+    steps = {"join": 0, "amendment": 30, "best": 120}
+    marks = [{"kind": kind, "step": step, "text": MARKUP} for kind, step in steps.items()]
+    monkeypatch.setitem(CURVES, "marks", marks)
+    monkeypatch.setitem(CURVES, "step", [0, 10, 30])
+    monkeypatch.setitem(CURVES, "validation", [[0, 3.1], [120, 1.1]])
+    status = status_of("gossip")
+    status["services"]["gossip"]["finished"] = True
+    rows = [
+        {"peer_id": peer, "name": MARKUP, "accepted": count, "unconfirmed": 7}
+        for peer, count in zip(OTHERS, (3000, 1000, 0), strict=True)
+    ]
+    status["services"]["contributions"] = {"unit": "tokens", "contributors": rows}
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/", width)
+        page.wait_for_selector("#marks li")
+        assert page.inner_text("#state") == "finished"
+        join, amendment, best = (float(page.get_attribute(f"#loss .{k} line", "x1")) for k in steps)
+        assert (amendment - join) / (best - join) == pytest.approx(30 / 120)
+        assert float(page.get_attribute("#loss circle.first", "cx")) == amendment
+        assert float(page.get_attribute("#loss circle.second", "cx")) == best
+        assert page.locator("#contributors td").all_inner_texts()[:4] == [
+            MARKUP,
+            "3,000",
+            "75%",
+            "7",
+        ]
+        assert page.locator("img").count() == 0
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        assert page.errors == []

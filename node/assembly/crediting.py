@@ -1,0 +1,144 @@
+"""The service that stores the ledger of contributions and completes it from members' reports."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any, Final
+
+import trio
+
+from murmura.node.assembly.node import Node
+from murmura.node.errors import NodeError
+from murmura.node.history.contributions import read_ledger, tokens_per_sample, write_ledger
+from murmura.node.modes import info_of
+from murmura.protocols.contributions.ledger import LedgerState, Terms
+from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.public import (
+    CONTRIBUTIONS_REQUEST,
+    STATUS_SERVICE,
+    DetailedStatus,
+    public_status_untrusted,
+)
+from murmura.swarm.calls import CALL_FAILURES
+
+log = logging.getLogger(__name__)
+
+_TICK_S: Final = 1.0
+_SAVE_EVERY_S: Final = 10.0
+_ASK_EVERY_S: Final = 60.0
+_TIMEOUT_S: Final = 5.0
+_ASKED_MAX: Final = 3
+
+
+def terms_of(node: Node) -> Terms:
+    run = node.run
+    stepping = info_of(run.mode).stepping(run)
+    return Terms(
+        me=node.peer_id,
+        stepping=stepping,
+        batch=run.training.batch,
+        steps=run.training.steps,
+        phase=run.amendment.number if run.amendment and stepping != "independent" else 0,
+        first_step=run.first_step,
+    )
+
+
+class Crediting:
+    name = "contributions"
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._saved = LedgerState()
+        self._problem: str | None = None
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        task_status.started()
+        node = self._node
+        await node.run_known.wait()
+        if not node.ledger.is_open:  # not in a thread: training must find it open
+            self._saved = read_ledger(node.membership.folder)
+            node.ledger.open(terms_of(node), self._saved)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_saving)
+            nursery.start_soon(self._keep_asking)
+            while True:
+                self._publish()
+                await trio.sleep(_TICK_S)
+
+    async def drain(self, deadline_s: float) -> None:
+        """The ledger is saved after training has stopped."""
+
+    def status(self) -> dict[str, Any]:
+        report = self._node.contributions
+        return summarize(report.entries, report.tokens_per_sample) | {"problem": self._problem}
+
+    def _publish(self) -> None:
+        node = self._node
+        node.ledger.advance(node.progress().step or 0)
+        node.ledger.rename(node.names | {node.peer_id: node.config.name})
+        node.contributions = Report(
+            name=node.config.name,
+            tokens_per_sample=tokens_per_sample(node.run),
+            entries=node.ledger.entries()[:REPORTED_MAX],
+        )
+
+    async def _keep_saving(self) -> None:
+        while True:
+            try:
+                await trio.sleep(_SAVE_EVERY_S)
+            finally:  # also on shutdown
+                with trio.CancelScope(shield=True):
+                    await self._save()
+
+    async def _save(self) -> None:
+        self._publish()
+        state = self._node.ledger.state()
+        if state == self._saved:
+            return
+        try:
+            await trio.to_thread.run_sync(write_ledger, self._node.membership.folder, state)
+        except NodeError as error:
+            log.warning("contributions not saved: reason=%s", error.reason)
+            self._problem = error.reason
+        else:
+            self._saved, self._problem = state, None
+
+    async def _keep_asking(self) -> None:
+        """Ask often after the membership changes or the run finishes, and then back off."""
+        before, pause_s, due_s = None, _TICK_S, 0.0
+        while True:
+            await trio.sleep(_TICK_S)
+            progress = self._node.progress()
+            if (now := (progress.in_run, progress.peers, progress.finished)) != before:
+                before, pause_s, due_s = now, _TICK_S, 0.0
+            if progress.step is not None and trio.current_time() >= due_s:
+                await self._ask_members()
+                pause_s = min(_ASK_EVERY_S, 2 * pause_s)
+                due_s = trio.current_time() + pause_s
+
+    async def _ask_members(self) -> None:
+        node = self._node
+        statuses = (member.service.status() for member in node.services.members)
+        listed = {row["peer_id"] for status in statuses for row in status.get("members", ())}
+        members = sorted(listed - {str(node.peer_id)})
+        reports: dict[PeerID, Report] = {}
+        async with trio.open_nursery() as nursery:
+            for member in node.rng.sample(members, min(_ASKED_MAX, len(members))):
+                nursery.start_soon(self._ask, PeerID.from_text(member), reports)
+        node.ledger.advance(node.progress().step or 0)
+        node.ledger.merge_untrusted(reports)
+
+    async def _ask(self, peer: PeerID, reports: dict[PeerID, Report]) -> None:
+        node = self._node
+        try:
+            answer = await node.caller.call(
+                peer, STATUS_SERVICE, CONTRIBUTIONS_REQUEST, deadline_s=_TIMEOUT_S
+            )
+            with node.guard.blaming(peer):
+                status = public_status_untrusted(answer.message)
+        except CALL_FAILURES as error:
+            log.debug("no report of contributions: peer=%s reason=%s", peer, error)
+            return
+        if status.run == node.membership.run_id and isinstance(status, DetailedStatus):
+            reports[peer] = status.contributions

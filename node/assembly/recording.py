@@ -1,0 +1,104 @@
+"""The service that records a run's metrics and restores them after a restart."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from murmura.node.assembly.crediting import terms_of
+from murmura.node.assembly.node import Node
+from murmura.node.history.event_file import EventFile
+from murmura.node.history.metrics_file import MetricsFile
+from murmura.node.history.output import Output
+from murmura.node.history.sampling import Observation, observe
+from murmura.node.history.timeline import Record, thinned
+from murmura.node.http.history import POINTS_MAX
+
+_SAMPLE_EVERY_S: Final = 1.0
+_RETRY_S: Final = 10.0
+
+
+class Recording:
+    name = "history"
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._file = MetricsFile(node.membership.folder)
+        self._outputs = [Output(self._file)]
+        if folder := node.config.tensorboard_dir:
+            name = f"{str(node.membership.run_id)[:8]}-{node.peer_id.short}"
+            self._outputs.append(Output(EventFile(Path(folder).expanduser().absolute() / name)))
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        task_status.started()
+        node = self._node
+        await node.run_known.wait()
+        node.timeline = await trio.to_thread.run_sync(self._file.read)
+        node.pace.restore(node.timeline.train)
+        if node.timeline.train:
+            node.pace.earlier_s = node.timeline.train[-1].at_s
+            await trio.to_thread.run_sync(self._write, [])
+        while True:
+            try:
+                await trio.sleep(_RETRY_S if self._problem else _SAMPLE_EVERY_S)
+            finally:  # also on shutdown
+                with trio.CancelScope(shield=True):
+                    await self._sample()
+
+    async def drain(self, deadline_s: float) -> None:
+        """Recording continues while training stops."""
+
+    def status(self) -> dict[str, Any]:
+        return {"file": str(self._file.path), "problem": self._problem}
+
+    @property
+    def _problem(self) -> str | None:
+        return next((output.problem for output in self._outputs if output.problem), None)
+
+    async def _sample(self) -> None:
+        node = self._node
+        terms = terms_of(node)
+        services = {member.service.name: member for member in node.services.members}
+        amendments = services["amendments"].status() if "amendments" in services else {}
+        seen = Observation(
+            progress=node.progress(),
+            time=node.clock.unix_s(),
+            at_s=node.pace.earlier_s + trio.current_time() - node.started_s,
+            validations=node.checkpoints.best.history.entries,
+            amendments=amendments.get("applied", ()),
+            phase=terms.phase,
+            first_step=terms.first_step,
+        )
+        new = observe(node.timeline, seen)
+        if any(record.kind == "rewind" for record in new):
+            node.pace.restore(node.timeline.train)
+        if new or self._problem:
+            await trio.to_thread.run_sync(self._write, new)
+
+    def _write(self, new: list[Record]) -> None:
+        for output in self._outputs:
+            output.write(new, self._node.timeline)
+
+
+def history_of(node: Node) -> dict[str, list[Any]]:
+    """Return the curves and their marks, for `/api/history` and `murmura status --watch`."""
+    marks = [
+        ("join", entry.joined, f"{entry.name or entry.peer.short} joined")
+        for entry in node.contributions.entries
+    ]
+    marks += [
+        ("amendment", record.step, f"amendment {record.amendment}: {record.summary}")
+        for record in node.timeline.amendments
+    ]
+    if best := node.checkpoints.best.history.best:
+        marks.append(("best", best.step, f"best checkpoint, validation loss {best.loss:.4g}"))
+    validation = thinned(node.timeline.validation, POINTS_MAX)
+    return node.pace.history.columns() | {
+        "validation": [[record.step, record.loss] for record in validation],
+        "marks": [
+            {"kind": kind, "step": step, "text": text}
+            for kind, step, text in sorted(marks, key=lambda mark: mark[1])
+        ],
+    }

@@ -1,0 +1,46 @@
+"""A run's ledger of contributions on disk, and the unit in which it is shown."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+from typing import Final
+
+import msgpack
+
+from murmura.node.host.files import write_atomically
+from murmura.protocols.contributions.ledger import LedgerState
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.run import ExamplesSpec, RunSpec
+from murmura.protocols.schema import SchemaError, decode, encode
+
+log = logging.getLogger(__name__)
+
+LEDGER_FILE: Final = "contributions.msgpack"
+
+
+def read_ledger(folder: Path) -> LedgerState:
+    """Return the stored state, or an empty one: other members' reports restore a lost file."""
+    path = folder / LEDGER_FILE
+    try:
+        return decode(LedgerState, unpack_untrusted(path.read_bytes()))
+    except FileNotFoundError:
+        pass
+    except (OSError, RemoteProtocolError, SchemaError) as error:
+        log.warning("contributions are unreadable: path=%s reason=%s", path, error)
+    return LedgerState()
+
+
+def write_ledger(folder: Path, state: LedgerState) -> None:
+    """Raises NodeError."""
+    write_atomically(folder / LEDGER_FILE, msgpack.packb(encode(state)))
+
+
+def tokens_per_sample(run: RunSpec) -> float:
+    """Return the mean sequence length according to the run file; 0 if samples are not text."""
+    data = run.data
+    if isinstance(data, ExamplesSpec) and data.training_sequences and run.has_examples:
+        return data.training_tokens / data.training_sequences
+    context: int = getattr(run.model, "context", 0)
+    return float(context) if context > 1 else 0.0

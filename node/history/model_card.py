@@ -1,0 +1,78 @@
+"""Credits beside an exported model. They differ between members, so they stay out of the weights."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.errors import NodeError
+from murmura.node.history.contributions import tokens_per_sample
+from murmura.node.host.files import write_atomically
+from murmura.protocols.contributions.report import Entry, summarize
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import shown
+
+_BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
+_END: Final = b"<!-- murmura:end -->"
+
+
+def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...]) -> list[str]:
+    """Write a directory's model card, or a file's side file. Return a warning if that fails."""
+    facts = {"run": run.name, "run_id": str(run.run_id), "mode": run.mode, "step": step}
+    facts |= summarize(entries, tokens_per_sample(run))
+    side_file = path.with_name(f"{path.name}.contributions.json")
+    try:
+        if path.is_dir():
+            _write_card(path, facts)
+        elif entries or side_file.exists():
+            text = json.dumps(facts, indent=2) + "\n"
+            write_atomically(side_file, text.encode(), mode=path.stat().st_mode & 0o666)
+    except (NodeError, OSError) as error:
+        return [f"the model was exported without its list of contributors: {error}"]
+    return []
+
+
+def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
+    """Keep whatever the user has written around the generated section."""
+    card = folder / "README.md"
+    library = "peft" if (folder / "adapter_config.json").exists() else "transformers"
+    header = f"---\nlibrary_name: {library}\npipeline_tag: text-generation\ntags:\n- murmura\n---\n"
+    old = card.read_bytes() if card.exists() else header.encode()
+    # Only whole lines are markers, and no name can be a whole line.
+    marked = rb"^%s\r?$(?:(?!^%s).)*?^%s" % (re.escape(_BEGIN), re.escape(_BEGIN), re.escape(_END))
+    section = b"\n\n".join((_BEGIN, "\n".join(_lines(facts)).encode(), _END))
+    new, found = re.subn(marked, lambda _: section, old, count=1, flags=re.DOTALL | re.MULTILINE)
+    text = new if found else old + b"\n" + section + b"\n"
+    write_atomically(card, text, mode=folder.stat().st_mode & 0o666)
+
+
+def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
+    yield f"# {_literal(facts['run'])}\n"
+    yield (
+        f"Trained with Murmura in {facts['mode']} mode. This is step {facts['step']:,}"
+        f" of run `{facts['run_id']}`."
+    )
+    if not facts["contributors"]:
+        return
+    yield "\n## Contributors\n"
+    yield f"| Member | Peer ID | Accepted {facts['unit']} | Unconfirmed {facts['unit']} |"
+    yield "|---|---|--:|--:|"
+    for row in facts["contributors"]:
+        # Renderers disagree about a backslash before an escaped pipe, so use a broken bar.
+        name = _literal(row["name"].replace("|", "\N{BROKEN BAR}")) if row["name"] else ""
+        yield f"| {name} | `{row['peer_id']}` | {row['accepted']:,} | {row['unconfirmed']:,} |"
+    yield (
+        "\nThe figures cover the run up to the export. Accepted work was recorded by other members."
+        " Unconfirmed work, such as training alone, is self-reported. Members choose their own names."
+    )
+
+
+def _literal(text: str) -> str:
+    """Quote untrusted text as a code span, in which HTML, links and emphasis have no effect."""
+    text = shown(text)
+    fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
+    padding = " " if "`" in text else ""
+    return f"{fence}{padding}{text}{padding}{fence}"

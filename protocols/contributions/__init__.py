@@ -1,0 +1,1 @@
+"""How much accepted work each member of a run has contributed."""

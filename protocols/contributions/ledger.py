@@ -1,0 +1,226 @@
+"""Counts the work that the training protocol accepts from each member. No clock and no I/O.
+
+A node counts what it sees, and fills the gaps from other members' reports. Three rules apply:
+
+- What a member reports about itself never changes its accepted figure.
+- Reports cannot lower that figure, or raise it beyond the work that the run has room for.
+- Every figure has a position in the run, so work that is both seen and reported counts once.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Annotated, Any, Final, Literal, TypeAlias
+
+from murmura.protocols.contributions.report import REPORTED_MAX, Entry, Report, Samples
+from murmura.protocols.ids import PeerID
+from murmura.protocols.names import name_problem
+from murmura.protocols.schema import Natural, Size
+
+ENTRIES_MAX: Final = 1024
+_RECENT_MAX: Final = 64
+_ROUNDING: Final = 1e-3
+
+Stepping: TypeAlias = Literal["shared", "parallel", "independent"]
+"""Members divide each step's batch; or each trains a batch per step; or each counts its own steps."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Terms:
+    """What the run file implies for the accounting."""
+
+    me: PeerID
+    stepping: Stepping
+    batch: int
+    steps: int
+    phase: int = 0
+    first_step: int = 0
+    """The number of the amendment in force, and the step at which it took effect."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LedgerState:
+    """What survives a restart."""
+
+    entries: Annotated[tuple[Entry, ...], Size(0, ENTRIES_MAX)] = ()
+    own_samples: Samples = 0.0
+    own_step: Natural = 0
+    phase: Natural = 0
+    step: Natural = 0
+    rewound_steps: Natural = 0
+
+
+class Ledger:
+    """Ignores all work until it is opened."""
+
+    def __init__(self) -> None:
+        self._terms: Terms | None = None
+        self._entries: dict[PeerID, Entry] = {}
+        self._recent: dict[PeerID, deque[tuple[tuple[int, int], float]]] = {}
+        """The newest credits, each with the position after which its work began."""
+        self._models: dict[PeerID, tuple[int, int]] = {}
+        self._own_samples = 0.0
+        self._own_step = self._step = self._rewound_steps = 0
+
+    @property
+    def is_open(self) -> bool:
+        return self._terms is not None
+
+    @property
+    def terms(self) -> Terms:
+        assert self._terms is not None
+        return self._terms
+
+    def open(self, terms: Terms, state: LedgerState) -> None:
+        """Resume from a stored state. Work that a rewind has discarded stays credited."""
+        self._terms = terms
+        self._entries = {entry.peer: entry for entry in state.entries}
+        self._own_samples, self._own_step = state.own_samples, state.own_step
+        self._step, self._rewound_steps = state.step, state.rewound_steps
+        if state.phase != terms.phase:
+            self._rewound_steps += max(0, state.step - terms.first_step)
+            self._step = self._own_step = terms.first_step
+            for entry in state.entries:
+                self._update(entry.peer, joined=min(entry.joined, terms.first_step))
+
+    def state(self) -> LedgerState:
+        return LedgerState(
+            entries=self.entries(),
+            own_samples=self._own_samples,
+            own_step=self._own_step,
+            phase=self.terms.phase,
+            step=self._step,
+            rewound_steps=self._rewound_steps,
+        )
+
+    def entries(self) -> tuple[Entry, ...]:
+        """Return the table, largest contribution first."""
+        claims = {peer: entry.unconfirmed for peer, entry in self._entries.items()}
+        if not claims:
+            return ()
+        if own := self._entries.get(self.terms.me):
+            claims[own.peer] = max(0.0, self._own_samples - own.samples)
+        table = [replace(self._entries[p], unconfirmed=n) for p, n in self._fit(claims).items()]
+        return tuple(sorted(table, key=lambda e: (-e.samples, -e.unconfirmed, e.peer)))
+
+    # --- what this node sees ---
+
+    def advance(self, step: int) -> None:
+        """Note the run's progress, which bounds what reports may add."""
+        self._step = max(self._step, step)
+
+    def rename(self, names: Mapping[PeerID, str]) -> None:
+        """Take the names that members have given themselves."""
+        for peer, name in names.items():
+            if name and peer in self._entries and not name_problem(name):
+                self._entries[peer] = replace(self._entries[peer], name=name)
+
+    def accept(self, step: int, samples: Mapping[PeerID, float]) -> None:
+        """Credit the work that a group has agreed on at `step`. `samples` lists the whole group."""
+        if not self.is_open:
+            return
+        terms = self.terms
+        if terms.stepping != "shared":
+            step = min(step, terms.steps)
+        self.advance(step)
+        for peer, count in samples.items():
+            if not self._admit(peer, step):
+                continue
+            if terms.stepping != "shared":
+                count = min(count, (step - self._counted_until(peer)) * terms.batch)
+            if peer == terms.me and step > self._own_step:
+                self._own_samples, self._own_step = self._own_samples + max(0, count), step
+            if samples.keys() != {terms.me}:
+                self._credit(peer, step - 1, step, count)
+
+    def accept_model(self, peer: PeerID, epoch: int, step: int) -> None:
+        """Credit the steps between a neighbour's model, now averaged in, and its previous one.
+
+        The first model of an epoch earns nothing, because it may be a copy of another member's.
+        """
+        if not self.is_open or not self._admit(peer, step := min(step, self.terms.steps)):
+            return
+        last_epoch, last_step = self._models.get(peer, (None, 0))
+        self._models[peer] = epoch, step
+        if epoch == last_epoch:
+            since = max(last_step, self._counted_until(peer))
+            self._credit(peer, since, step, (step - since) * self.terms.batch)
+
+    def _counted_until(self, peer: PeerID) -> int:
+        entry = self._entries[peer]
+        return max(self.terms.first_step, entry.step if entry.phase == self.terms.phase else 0)
+
+    def _credit(self, peer: PeerID, since: int, step: int, samples: float) -> None:
+        entry, phase = self._entries[peer], self.terms.phase
+        if samples > 0 and (phase, step) > entry.position:
+            self._update(peer, samples=entry.samples + samples, phase=phase, step=step)
+            recent = self._recent.setdefault(peer, deque(maxlen=_RECENT_MAX))
+            recent.append(((phase, since), samples))
+
+    def _admit(self, peer: PeerID, step: int, limit: int = ENTRIES_MAX) -> bool:
+        if peer not in self._entries and len(self._entries) < limit:
+            self._entries[peer] = Entry(peer=peer, joined=step)
+        return peer in self._entries
+
+    def _update(self, peer: PeerID, **changes: Any) -> None:
+        self._entries[peer] = replace(self._entries[peer], **changes)
+
+    # --- what others report ---
+
+    def merge_untrusted(self, reports: Mapping[PeerID, Report]) -> None:
+        """Fill in the work that this node has missed."""
+        higher: dict[PeerID, list[Entry]] = defaultdict(list)
+        for sender, report in reports.items():
+            for entry in report.entries:
+                # Reports cannot fill the table and so exclude members that this node sees.
+                if self._is_ahead(entry) or not self._admit(entry.peer, entry.joined, REPORTED_MAX):
+                    continue
+                self._merge_details(entry, first_hand=entry.peer == sender)
+                current = self._brought_forward(entry)
+                if entry.peer != sender and self._gain(current) > _ROUNDING:
+                    higher[entry.peer].append(current)
+        chosen = {peer: min(found, key=self._gain) for peer, found in higher.items()}
+        for peer, gain in self._fit({p: self._gain(e) for p, e in chosen.items()}).items():
+            if gain > _ROUNDING:
+                ours = self._entries[peer]
+                phase, step = max(ours.position, chosen[peer].position)
+                self._update(peer, samples=ours.samples + gain, phase=phase, step=step)
+        self.rename({sender: report.name for sender, report in reports.items()})
+
+    def _merge_details(self, entry: Entry, *, first_hand: bool) -> None:
+        ours = self._entries[entry.peer]
+        is_new = ours == Entry(peer=entry.peer, joined=entry.joined)
+        if first_hand or is_new:
+            self._update(entry.peer, unconfirmed=entry.unconfirmed)
+        self._update(entry.peer, joined=min(ours.joined, entry.joined))
+        if is_new:
+            self.rename({entry.peer: entry.name})
+
+    def _is_ahead(self, entry: Entry) -> bool:
+        """Adopting a future position would hide the work that this node is about to see."""
+        terms = self.terms
+        if terms.stepping == "independent" or self._step >= terms.steps:
+            return entry.phase > terms.phase
+        return entry.position > (terms.phase, self._step)
+
+    def _brought_forward(self, entry: Entry) -> Entry:
+        recent = self._recent.get(entry.peer, ())
+        later = sum(samples for since, samples in recent if since >= entry.position)
+        return replace(entry, samples=entry.samples + later)
+
+    def _gain(self, entry: Entry) -> float:
+        return entry.samples - self._entries[entry.peer].samples
+
+    def _fit(self, extra: Mapping[PeerID, float]) -> dict[PeerID, float]:
+        """Reduce additional work to what the run's progress leaves unattributed."""
+        terms, entries = self.terms, self._entries
+        steps = terms.steps if terms.stepping == "independent" else min(self._step, terms.steps)
+        total = float((steps + self._rewound_steps) * terms.batch)
+        if terms.stepping != "shared":
+            return {p: min(n, max(0.0, total - entries[p].samples)) for p, n in extra.items()}
+        room = max(0.0, total - sum(entry.samples for entry in entries.values()))
+        wanted = sum(min(n, room) for n in extra.values())
+        scale = room / wanted if wanted > room else 1.0
+        return {peer: min(n, room) * scale for peer, n in extra.items()}

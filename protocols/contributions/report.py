@@ -1,0 +1,62 @@
+"""One node's table of contributions, as it is sent. It holds counts of work, and nothing about data."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, TypeAlias
+
+from murmura.protocols.ids import PeerID
+from murmura.protocols.names import MachineName
+from murmura.protocols.schema import Natural, Range, Size
+
+REPORTED_MAX: Final = 200
+REPORT_BYTES_MAX: Final = 64 * 1024
+Samples: TypeAlias = Annotated[float, Range(0.0, 1e30)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """One member's work up to a position in the run."""
+
+    peer: PeerID
+    name: MachineName = ""
+    samples: Samples = 0.0
+    """Recorded by at least one other member."""
+    unconfirmed: Samples = 0.0
+    """Further work that only the member itself reports, such as training alone."""
+    joined: Natural = 0
+    """The step of its first contribution."""
+    phase: Natural = 0
+    step: Natural = 0
+    """`samples` covers everything up to this step, under the amendment with the number `phase`."""
+
+    @property
+    def position(self) -> tuple[int, int]:
+        return self.phase, self.step
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    name: MachineName = ""
+    """The sender's."""
+    tokens_per_sample: Annotated[float, Range(0.0, 1e19)] = 0.0
+    """From the run file; 0 if the run does not train on text."""
+    entries: Annotated[tuple[Entry, ...], Size(0, REPORTED_MAX)] = ()
+
+
+def summarize(entries: tuple[Entry, ...], tokens_per_sample: float) -> dict[str, Any]:
+    """Return the table as plain data, for status output and exports."""
+    scale = tokens_per_sample or 1.0
+    return {
+        "unit": "tokens" if tokens_per_sample else "samples",
+        "contributors": [
+            {
+                "peer_id": str(entry.peer),
+                "name": entry.name or None,
+                "accepted": round(entry.samples * scale),
+                "unconfirmed": round(entry.unconfirmed * scale),
+                "joined_step": entry.joined,
+            }
+            for entry in entries
+        ],
+    }

@@ -1,0 +1,45 @@
+"""The model card, as a Markdown renderer reads it."""
+
+import tomllib
+from dataclasses import replace
+
+import pytest
+from markdown_it import MarkdownIt
+
+from murmura.node.history.model_card import write_credits
+from murmura.protocols.contributions.report import Entry
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.spec import run_from_plain
+from tests.node.nodes import RUN_TOML
+
+RUN = run_from_plain(tomllib.loads(RUN_TOML))
+
+
+def card(folder, name, samples=10):
+    entries = (Entry(peer=PeerID(b"a" * 38), name=name, samples=samples),)
+    assert write_credits(folder, replace(RUN, name=name), 5, entries) == []
+    return (folder / "README.md").read_text()
+
+
+@pytest.mark.parametrize(
+    "name", ["<img src=x>", "![a](b)", "`<b>`` *x*", "a | 9", "a\\| 9", "a\n# b", "\\1\\", "`"]
+)
+def test_a_name_is_only_text(tmp_path, name):
+    tokens = MarkdownIt().enable("table").parse(card(tmp_path, name).split("---\n", 2)[2])
+    inline = [child for token in tokens for child in token.children or ()]
+    assert {child.type for child in inline} == {"text", "code_inline"}
+    assert inline[0].content == name.replace("\n", "\\n")
+    cells = [tokens[at + 1].content for at, token in enumerate(tokens) if token.type == "td_open"]
+    assert cells[2:] == ["1,280", "0"]
+
+
+def test_another_export_keeps_what_the_user_has_written(tmp_path):
+    name = "<!-- murmura:end -->"
+    edited = f"Before\n{card(tmp_path, name)}After\n"
+    (tmp_path / "README.md").write_text(edited)
+    assert card(tmp_path, name, samples=20) == edited.replace("1,280", "2,560")
+
+
+def test_a_card_that_cannot_be_written_is_a_warning(tmp_path):
+    (tmp_path / "README.md").mkdir()
+    assert "without its list" in write_credits(tmp_path, RUN, 5, ())[0]

@@ -1,0 +1,124 @@
+"""Contributions and history in every mode: whole nodes on the in-memory network."""
+
+import json
+import re
+from dataclasses import replace
+
+import pytest
+import trio
+
+from murmura.node.assembly.crediting import Crediting
+from murmura.node.assembly.recording import Recording, history_of
+from murmura.node.cli.entry import run as cli
+from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
+from tests.node.nodes import invite_of
+from tests.node.test_collective import finished, play, train, until
+from tests.node.test_final_model import export, write_run
+
+pytestmark = pytest.mark.trio
+
+STEPS = 40
+TOKENS = STEPS * 4 * 16
+
+
+async def open_node(world, name, joins=None, **flags):
+    flags |= {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
+    node = await world.node(name, data=str(world.folder / "text.txt"), threads=1, nice=0, **flags)
+    node.config = replace(node.config, name=name)
+    await node.run_known.wait()
+    await world.nursery.start(node.checkpoints.run)
+    for service in (Crediting(node), Recording(node)):
+        await world.nursery.start(service.run)
+    return node
+
+
+async def start(world, name, joins=None):
+    node = await open_node(world, name, joins)
+    return node, await train(world, node)
+
+
+def figures(table):
+    return {row["name"]: (row["accepted"], row["unconfirmed"]) for row in table["contributors"]}
+
+
+def table_of(node):
+    return figures(Crediting(node).status())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["collective", "recipe", "pipeline", "gossip", "moe"])
+def test_members_agree_and_keep_their_records(tmp_path, capsys, kind):
+    write_run(tmp_path, "collective" if kind == "recipe" else kind, nodes=2, steps=STEPS)
+    run, kept = tmp_path / "run.toml", {}
+    if kind == "recipe":
+        assert cli(["new", str(tmp_path / "text.txt"), "--context", "16"]) == 0
+        data = re.compile(r"^\[data\].*?(?=^\[model)", re.DOTALL | re.MULTILINE)
+        text = data.sub(data.search(capsys.readouterr().out)[0], run.read_text())
+        run.write_text(text.replace("local_steps = 5", 'recipe = "pretraining"'))
+
+    async def first_day(world):
+        one, first = await start(world, "one")
+        two, second = await start(world, "two", one)
+        for service in (first, second):
+            await until(service, finished)
+        await trio.sleep(8)
+        assert table_of(one) == table_of(two)
+        kept.update(table=table_of(one), history=history_of(one))
+        await first.export(tmp_path / "live", {})
+        for service in (first, second):
+            await service.drain(4.0)
+
+    play(tmp_path, first_day)
+    table = kept["table"]
+    assert table.keys() == {"one", "two"}
+    assert all(accepted for accepted, _ in table.values()), table
+    assert all(0 < sum(pair) <= TOKENS for pair in table.values())
+    if kind in ("recipe", "pipeline"):
+        assert sum(map(sum, table.values())) == TOKENS
+    assert export(tmp_path, "--also", str(tmp_path / "two")) == 0
+    for name in ("live", "offline"):
+        assert figures(json.loads((tmp_path / f"{name}.contributions.json").read_text())) == table
+
+    async def second_day(world):
+        node = await open_node(world, "one")
+        await trio.sleep(2)
+        assert table_of(node) == table
+        history = history_of(node)
+        assert history["step"][-1] == history["validation"][-1][0] == STEPS
+        assert history["validation"] == kept["history"]["validation"]
+        assert {"one joined", "two joined"} <= {mark["text"] for mark in history["marks"]}
+
+    play(tmp_path, second_day)
+
+
+def test_a_latecomer_learns_who_trained(tmp_path):
+    write_run(tmp_path, "collective", steps=10)
+
+    async def script(world):
+        one, first = await start(world, "one")
+        await until(first, finished)
+        two, second = await start(world, "two", one)
+        await until(second, finished)
+        await trio.sleep(8)
+        assert table_of(two) == table_of(one) == {"one": (0, 10 * 4 * 16)}
+
+    play(tmp_path, script)
+
+
+def test_a_private_run_sends_its_table_only_to_members_that_ask(tmp_path):
+    write_run(tmp_path, "collective")
+
+    async def script(world):
+        one = await open_node(world, "one", private=True)
+        two = await open_node(world, "two", one)
+        outsider = await open_node(world, "outsider")
+        await outsider.host.connect(one.host.addresses()[0])
+        for node, request, is_sent in (
+            (two, CONTRIBUTIONS_REQUEST, True),
+            (two, {}, False),
+            (outsider, CONTRIBUTIONS_REQUEST, False),
+        ):
+            answer = await node.caller.call(one.peer_id, STATUS_SERVICE, request, deadline_s=5)
+            assert ("contributions" in answer.message) == is_sent
+
+    play(tmp_path, script)

@@ -1,0 +1,138 @@
+"""The ledger counts accepted work once, whoever joins late, is absent or exaggerates."""
+
+import random
+from collections import Counter
+
+import msgpack
+import pytest
+
+from murmura.protocols.collective.plan import Plan, Share, member_name
+from murmura.protocols.collective.planner import accepted_samples
+from murmura.protocols.contributions.ledger import Ledger, LedgerState, Terms
+from murmura.protocols.contributions.report import REPORT_BYTES_MAX, REPORTED_MAX, Entry, Report
+from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import decode, encode
+
+PEERS = A, B, C, D = [PeerID(bytes([index]) * 38) for index in range(4)]
+
+
+def ledger_of(me, stepping="shared", state=None, **terms):
+    ledger = Ledger()
+    ledger.open(
+        Terms(me=me, stepping=stepping, batch=12, steps=100, **terms), state or LedgerState()
+    )
+    return ledger
+
+
+def report(ledger):
+    return Report(entries=ledger.entries())
+
+
+def accepted(ledger):
+    return {entry.peer: entry.samples for entry in ledger.entries() if entry.samples}
+
+
+@pytest.mark.parametrize("stepping", ["shared", "parallel"])
+@pytest.mark.parametrize("seed", range(10))
+def test_members_converge_on_the_truth_despite_absences_restarts_and_delays(seed, stepping):
+    rng, truth = random.Random(seed), Counter()
+    ledgers = {peer: ledger_of(peer, stepping) for peer in PEERS}
+    sent = []
+    for step in range(1, 61):
+        group = [A, B, *rng.sample([C, D], rng.randrange(3) if step > 10 else 0)]
+        work = {peer: rng.randint(1, 3) for peer in group}
+        truth.update(work)
+        for peer in rng.sample(group, len(group)):
+            ledgers[peer].accept(step, work)
+            sent.append({peer: report(ledgers[peer])})
+            ledgers[rng.choice(PEERS)].merge_untrusted(rng.choice(sent[-8:]))
+        peer = rng.choice(group)
+        ledgers[peer] = ledger_of(peer, stepping, ledgers[peer].state())
+        ledgers[peer].accept(step, work)  # replayed after the restart
+        assert all(n <= truth[p] for each in ledgers.values() for p, n in accepted(each).items())
+    for ledger in ledgers.values():
+        ledger.advance(60)
+        ledger.merge_untrusted({peer: report(ledgers[peer]) for peer in (A, B)})
+        assert accepted(ledger) == truth
+
+
+def test_work_seen_after_a_report_was_sent_is_added_to_it():
+    ledger = ledger_of(C)
+    for step in (10, 11):
+        ledger.accept(step, {A: 4, B: 4, C: 4})
+    ledger.merge_untrusted({B: Report(entries=(Entry(peer=A, samples=58, step=10),))})
+    assert accepted(ledger)[A] == 62
+
+
+def test_a_claim_about_oneself_is_unconfirmed_and_bounded():
+    ledger = ledger_of(B)
+    ledger.accept(10, {A: 6, B: 6})
+    ledger.merge_untrusted({A: Report(entries=(Entry(peer=A, samples=1e9, unconfirmed=1e9),))})
+    assert [(e.samples, e.unconfirmed) for e in ledger.entries()] == [(6, 9 * 12), (6, 0)]
+
+
+@pytest.mark.parametrize(("stepping", "each"), [("shared", 6), ("parallel", 12)])
+@pytest.mark.parametrize("claim", [0, 1e9])
+def test_no_report_changes_a_complete_record(stepping, each, claim):
+    ledger = ledger_of(B, stepping)
+    ledger.accept(1, {A: each, B: each})
+    ledger.merge_untrusted({C: Report(entries=(Entry(peer=A, samples=claim, step=1),))})
+    assert accepted(ledger) == {A: each, B: each}
+
+
+def test_a_report_from_the_future_does_not_hide_later_work():
+    ledger = ledger_of(B)
+    ledger.advance(5)
+    ledger.merge_untrusted({C: Report(entries=(Entry(peer=A, samples=1, step=99),))})
+    ledger.accept(6, {A: 6, B: 6})
+    assert accepted(ledger)[A] == 6
+
+
+def test_a_weight_counts_for_no_more_than_the_steps_or_the_assignment():
+    ledger = ledger_of(B, "parallel")
+    for step in (5, 100, 101):
+        ledger.accept(step, {A: 1e6, B: 12})
+    assert accepted(ledger) == {A: 1200, B: 24}
+    share = Share(name=member_name(A), batch=4, target=8, start=0, count=8, backlog=2)
+    plan = Plan(version=3, done=12, cursor=20, shares=(share,))
+    assert accepted_samples(plan, {A: 1e6, B: 1e6}) == {A: 10, B: 0}
+
+
+def test_gossip_credits_neither_adopted_nor_repeated_steps():
+    ledger = ledger_of(B, "independent")
+    for epoch, step in ((1, 40), (1, 50), (1, 50), (2, 0), (2, 55), (3, 90), (3, 10**9)):
+        ledger.accept_model(A, epoch, step)
+    assert accepted(ledger) == {A: (10 + 5 + 10) * 12}
+
+
+def test_work_before_and_after_a_rewind_counts():
+    ledger = ledger_of(A)
+    ledger.accept(1, {A: 12})
+    ledger.accept(2, {A: 6, B: 6})
+    ledger = ledger_of(A, state=ledger.state(), phase=1, first_step=1)
+    ledger.accept(2, {A: 6, B: 6})
+    assert [(e.samples, e.unconfirmed) for e in ledger.entries()] == [(12, 12), (12, 0)]
+
+
+def test_only_a_member_can_change_its_name():
+    ledger = ledger_of(C)
+    ledger.merge_untrusted({B: Report(entries=(Entry(peer=A, name="ada"),))})
+    ledger.merge_untrusted({D: Report(entries=(Entry(peer=A, name="eve"),))})
+    ledger.merge_untrusted({A: Report(name="\x1b[2J")})
+    assert ledger.entries()[0].name == "ada"
+    ledger.merge_untrusted({A: Report(name="attic")})
+    assert ledger.entries()[0].name == "attic"
+
+
+def test_the_largest_report_fits_a_frame_and_cannot_exclude_members():
+    large = {"name": "\U0001f600" * 32, "joined": 2**62}
+    peers = [PeerID(index.to_bytes(64)) for index in range(REPORTED_MAX)]
+    full = Report(entries=tuple(Entry(peer=p, phase=2**62, step=2**62, **large) for p in peers))
+    raw = msgpack.packb(encode(full))
+    assert len(raw) < REPORT_BYTES_MAX - 2048
+    assert decode(Report, unpack_untrusted(raw)) == full
+    ledger = ledger_of(B)
+    ledger.merge_untrusted({C: Report(entries=tuple(Entry(peer=peer) for peer in peers))})
+    ledger.accept(1, {A: 6, B: 6})
+    assert accepted(ledger) == {A: 6, B: 6}
