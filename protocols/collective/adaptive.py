@@ -101,6 +101,8 @@ class AdaptiveCollective(Collective):
         self._heard: dict[PeerID, RoundBegins] = {}
         self._joining: dict[PeerID, tuple[bytes, float]] = {}
         """The state that each joining peer has, and when it said so."""
+        self._first_worker = own
+        """A peer that has samples in the first round, however small the batch is."""
         self._announced = b""
         self._announce_at_s = math.inf
         self.step = max(self.step, min(self._fragment.version, budget.steps))
@@ -184,7 +186,7 @@ class AdaptiveCollective(Collective):
     def _share_first_batch(self) -> None:
         peers = sorted((self._own, *self.contacts))
         positions = range(self.plan.done, self.plan.cursor)[peers.index(self._own) :: len(peers)]
-        count = len(positions)
+        count, self._first_worker = len(positions), peers[0]
         self.share = Share(name=self._name, batch=max(1, count), target=count, start=0, count=0)
         if not self._fragment.trained:
             self.workload.assign(positions)
@@ -406,6 +408,11 @@ class AdaptiveCollective(Collective):
         return max((version for version in calls if version in valid), default=0)
 
     def _is_share_due(self, share: Share) -> bool:
+        is_idle = not (self.plan.shares or share.target) and self._first_worker in self.contacts
+        silent_at_s = self._planned_s + _SILENT_MAX_S
+        if is_idle and self._misses == 1 and not self._call() and self._now_s < silent_at_s:
+            self._lost_until_s = silent_at_s  # we cannot know how long the first step takes
+            return False
         if self._fresh >= share.target or not self.workload.backlog:
             return True
         # Nobody can cut our work short by calling early, and the last round has no successor.

@@ -183,3 +183,16 @@ def test_the_first_round_waits_for_a_step_of_many_minutes():
     nodes = world.add(0, founds=True, step_s=1000.0), world.add(1, step_s=1600.0)
     world.run(30_000)
     assert all(node.core.finished and not node.core.missed for node in nodes)
+
+
+@pytest.mark.parametrize("worker_dies", [False, True])
+def test_a_peer_without_a_first_sample_waits_for_a_long_first_step(worker_dies):
+    world = World(CollectiveSpec(recipe="fine-tuning", peers_to_start=2), steps=20, batch=1)
+    world.add(0, founds=True, step_s=1000.0)
+    idle = world.add(1, step_s=1000.0).core
+    world.run(900)
+    assert not idle.rounds
+    if worker_dies:
+        world.kill(0)
+    world.run(1100)
+    assert len(idle.fragments[0].group) == (1 if worker_dies else 2)
