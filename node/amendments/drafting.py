@@ -161,7 +161,11 @@ class Drafter:
                 f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
             )
         model = run.model if isinstance(run.model, HuggingFaceSpec) else None
-        limit, report, old = request.context or getattr(run.model, "context", 0), Report(), run.data
+        limit, report, old = (
+            request.context or int(getattr(run.model, "context", 0)),
+            Report(),
+            run.data,
+        )
         try:
             found = survey(
                 *(

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, Self
 
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import NodeError
@@ -159,7 +159,7 @@ class LocalNode:
             self.kill()
         self._notify.close()
 
-    def __enter__(self) -> LocalNode:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(

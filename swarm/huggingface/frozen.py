@@ -65,7 +65,7 @@ class FrozenWeight(Tensor):
         self.stored, self.scales, self.transposed = stored, scales, transposed
         return self
 
-    def __repr__(self, *, tensor_contents: object = None) -> str:
+    def __repr__(self) -> str:  # type: ignore[override]
         return f"FrozenWeight({tuple(self.shape)}, stored as {self.stored.dtype})"
 
     # With these two methods, `Module.to` replaces the stored tensors.
