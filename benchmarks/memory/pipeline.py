@@ -25,7 +25,7 @@ def measure_replicas(
     model: Path, folder: Path, *, context: int = 64, limit_gb: float = 6.0
 ) -> dict[str, Any]:
     """Two replicas train all parameters of one stage. Raises RuntimeError if their states differ."""
-    values = _length(batch=4) | {"replicas_to_start": 2}
+    values = _length(batch=4) | {"replicas_to_start": 2, "steps": 3}
     file = write_run(
         folder / "run.toml", _TEXT, model, values, stages=1, context=context, optimizer_bits=32
     )
@@ -77,7 +77,8 @@ def _train(file: Path, memory: Sequence[int], *, forms: Sequence[str]) -> dict[s
         for index, limit in enumerate(memory):
             flags = ["--threads", "1", "--memory-max-mb", str(limit >> 20), "--share-text"]
             flags += ["--join", nodes[0].ask("invite")["invite"]] if index else ["--run", str(file)]
-            nodes.append(stack.enter_context(WatchedNode(folder / str(index), *flags)))
+            nodes.append(WatchedNode(folder / str(index), *flags))
+            stack.enter_context(nodes[-1])
             nodes[-1].wait_ready(_WAIT_S)
         sections = [_finished(node) for node in nodes]
         trained_s = time.monotonic()
@@ -125,10 +126,16 @@ def _finished(node: WatchedNode) -> dict[str, Any]:
         section = status["services"].get("pipeline", {})
         if section.get("data_problem") or section.get("diverged"):
             raise RuntimeError(f"the run cannot finish: {node.tail()}")
-        return bool(section.get("finished"))
+        return (
+            bool(section.get("finished"))
+            and status["services"]["checkpoints"]["version"] == section["steps"]
+        )
 
     return dict(node.wait_until(is_finished, _WAIT_S)["services"]["pipeline"])
 
 
 def _downloaded_bytes(state_dir: Path) -> int:
-    return sum(512 * file.stat().st_blocks for file in state_dir.glob("**/*.sparse"))
+    models = (folder for folder in state_dir.glob("runs/*/model") if not folder.is_symlink())
+    return sum(
+        512 * file.stat().st_blocks for model in models for file in model.glob("*.safetensors*")
+    )

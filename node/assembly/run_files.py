@@ -71,7 +71,8 @@ class RunFiles:
         self._folder = node.membership.folder
         self._text = text_from_members(run, options_of(node.config), self._folder)
         self._left_bytes = 0
-        self._weights_sha256: str = getattr(run.table, "weights_sha256", "")
+        is_split = getattr(run.table, "stages", 1) > 1
+        self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
         self._sparse: SparseModel | None = None
 
     # --- from others ---

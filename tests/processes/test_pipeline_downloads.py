@@ -8,7 +8,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from benchmarks.memory.pipeline import measure_lora
+from benchmarks.memory.pipeline import measure_lora, measure_replicas
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -26,3 +26,8 @@ def test_joiners_download_their_stage_and_export_the_whole_model(tmp_path: Path)
         assert (merged[name] - tensor).norm() < 0.5 * tensor.norm()
     adapters = load_file(tmp_path / "adapters" / "adapter_model.safetensors")
     assert all(torch.any(tensor != 0) for tensor in adapters.values())
+
+
+def test_a_replica_of_the_only_stage_downloads_the_whole_model(tmp_path: Path) -> None:
+    model = make_folder(tmp_path / "base", intermediate_size=4096)
+    assert measure_replicas(model, tmp_path, context=16)["replicas_equal"]

@@ -22,7 +22,19 @@ _LYING_LEADER: Final = (
     "an honest leader asks all members first, see checkers/all_prepared; the rest is a unit test"
 )
 _ONE_TERM: Final = "the run goes on from no disk here: see tests.sim.restart"
+_LARGE: Final = "progress is reported only in the seeds of test_large_stages"
 _EXCUSED: Final = {
+    "leader.Leader.progressed: if peer not in self._view or report.index != self._record.index: yes": _LARGE,
+    "leader.Leader.progressed: if peer not in self._view or report.index != self._record.index: no": _LARGE,
+    "leader.Leader.progressed: if self.phase is Phase.REDUCING: yes": _LARGE,
+    "leader.Leader.progressed: if self.phase is Phase.REDUCING: no": _LARGE,
+    "leases.Leases.extend: for microbatch in ids_of(ids & self._held_by_any): yes": _LARGE,
+    "leases.Leases.extend: for microbatch in ids_of(ids & self._held_by_any): no": _LARGE,
+    "member.Ledger.handle: case Progressed(): yes": _LARGE,
+    "member.Ledger.handle: if self.lead is not None: yes": _LARGE,
+    "member.Ledger.handle: if self.lead is not None: no": _LARGE,
+    "reducers.Reducers.advanced: if byte_count > before and peer not in self.done: yes": _LARGE,
+    "reducers.Reducers.advanced: if byte_count > before and peer not in self.done: no": _LARGE,
     "membership.Membership.after_changes: if len(members) < MEMBERS_MAX: no": _TOO_MANY,
     "leases.Leases.renew: if trainer not in self._held and len(self._held) >= TRAINERS_MAX: yes": _TOO_MANY,
     "patience.Patience.let_in: if len(self._let_in) > _PEERS_MAX: yes": _TOO_MANY,
