@@ -64,7 +64,7 @@ from murmura.node.life.state import NodeLife
 from murmura.node.p2pd.relay import Relay
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.file import data_place, memory_max_bytes, written_pattern
-from murmura.node.run.last_run import keep_last_run
+from murmura.node.run.last_run import RESTARTED, keep_last_run
 from murmura.node.run.membership import Membership, resolve
 from murmura.node.security.banning import Banning
 from murmura.node.security.guests import Guests
@@ -85,7 +85,7 @@ OpenNetwork: TypeAlias = Callable[
 ]
 
 
-_OF_ONE_START: Final = frozenset({"--new-epoch", "--new-swarm"})
+_OF_ONE_START: Final = frozenset({"--new-epoch", "--new-swarm", "--start-over"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,6 +117,7 @@ def run_daemon(effective: Effective, *, new_epoch: bool = False) -> None:
         except BaseExceptionGroup as group:
             raise what_a_person_can_fix(group) from group
     if pauses:
+        os.environ[RESTARTED] = str(startup.membership.run_id)
         _start_again()
 
 

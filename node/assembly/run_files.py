@@ -12,6 +12,7 @@ from typing import Final, cast
 import trio
 
 from murmura.node.assembly.node import Node
+from murmura.node.run import model_store
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import MODEL, OWN_TEXT, text_from_members, who_gets
 from murmura.protocols.errors import RemoteProtocolError
@@ -48,10 +49,6 @@ _WHAT_HELPS: Final = {
     "model": "--model FOLDER names it where you have it",
     "text": "--data PATH names it where you have it; a member of a public run gives it with --share-text",
 }
-_LIST: Final = "model.files"
-"""In a run's folder: the list whose hash the run names."""
-_COMING: Final = "model.partial"
-"""In a run's folder: the model while it is fetched."""
 
 
 class RunFiles:
@@ -133,7 +130,10 @@ class RunFiles:
         await self._sparse.open(donors)
 
     async def _fetch_model(self, fetcher: FileFetcher, model: HuggingFaceSpec) -> None:
-        place = self._folder / _LIST
+        link = partial(model_store.link_stored, sparse=bool(self._weights_sha256))
+        if await trio.to_thread.run_sync(link, self._folder, model.sha256):
+            return
+        place = self._folder / model_store.FILE_LIST
         while True:
             await self._get(fetcher, place, model.sha256, "model", bytes_max=LIST_BYTES_MAX)
             try:
@@ -150,7 +150,7 @@ class RunFiles:
             await self._refuse(
                 f"the run's model has {size / 1e6:,.0f} MB, more than --fetch-max-mb {self._node.config.fetch_max_mb}"
             )
-        coming = self._folder / _COMING
+        coming = self._folder / model_store.DOWNLOAD
         for file in sorted(files, key=lambda file: file.byte_count):
             if not (coming / file.name).exists():
                 await self._get(
@@ -158,7 +158,7 @@ class RunFiles:
                 )
         if files != listed:
             await trio.to_thread.run_sync(_write_list, coming / PARTIAL_LIST, listed)
-        await trio.to_thread.run_sync(coming.replace, self._folder / MODEL)
+        await trio.to_thread.run_sync(model_store.store, self._folder, coming)
         log.info("fetched the run's model from members: bytes=%d", size)
 
     async def _get(
@@ -233,8 +233,8 @@ class RunFiles:
     async def _give_model(self, model: HuggingFaceSpec) -> None:
         folder = Path(model.folder)
         files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
-        await trio.to_thread.run_sync(_write_list, self._folder / _LIST, files)
-        await self._node.given.offer(self._folder / _LIST, model.sha256)
+        await trio.to_thread.run_sync(_write_list, self._folder / model_store.FILE_LIST, files)
+        await self._node.given.offer(self._folder / model_store.FILE_LIST, model.sha256)
         for file in files:
             if self._sparse is None or not is_weight_file(file.name):
                 await self._node.given.offer(folder / file.name, file.sha256)

@@ -20,5 +20,8 @@ def checkpoint_folders(run: Path) -> list[Path]:
 
 def checkpoint_bytes(run: Path) -> int:
     """Return what the checkpoints in a run's folder take."""
-    files = (file for folder in checkpoint_folders(run) for file in folder.rglob("*"))
-    return sum(file.stat().st_size for file in files if file.is_file())
+    return sum(map(tree_bytes, checkpoint_folders(run)))
+
+
+def tree_bytes(folder: Path) -> int:
+    return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())

@@ -16,7 +16,7 @@ from murmura.swarm.mode_info import NodeOptions
 log = logging.getLogger(__name__)
 
 MODEL: Final = "model"
-"""In a run's folder: a link to the volunteer's own model folder, or a folder with what members have sent."""
+"""In a run's folder: a link to the volunteer's own model folder, or to a download in `node.run.model_store`."""
 TEXT: Final = "text"
 """In a run's folder: the text as members have sent it."""
 OWN_TEXT: Final = "own-text"

@@ -11,7 +11,7 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgpack
 
@@ -28,6 +28,9 @@ from murmura.protocols.invite import ADDRESSES_MAX, Invite, InviteError
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 
 log = logging.getLogger(__name__)
+
+RESTARTED: Final = "_MURMURA_RESTARTED"
+"""In the environment of a daemon that has restarted itself: the id of the run to resume."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +91,12 @@ def last_run_of(paths: Paths) -> RunID | None:
     """Name the run that the node of this folder was in last; None when it was in none."""
     last = _read(paths.last_run) or _newest(paths)
     return RunID(last.run) if last is not None else None
+
+
+def was_started_from(paths: Paths, file: Path) -> bool:
+    """Tell whether the last run was given by a run file at this path."""
+    last = _read(paths.last_run)
+    return last is not None and last.file == _absolute(str(file))
 
 
 def _data(config: NodeConfig) -> str:

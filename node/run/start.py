@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +31,7 @@ def start_lines(run: RunSpec, runs: Path) -> list[str]:
     if before is None:
         lines.append("that run's settings are not here, so what changed cannot be said")
     else:
-        lines += [f"changed: {line}" for line in _changes(_plain(before), _plain(run))]
+        lines += [f"changed: {key}: {change}" for key, change in differences(before, run).items()]
     try:
         whole = whole_here(start, checkpoints_for(start, runs / str(run.run_id)))
     except StartMissingError as error:
@@ -57,13 +58,16 @@ def _plain(run: RunSpec) -> Any:
     return msgpack.unpackb(run.canonical_bytes())
 
 
-def _changes(before: Any, after: Any, path: str = "") -> list[str]:
+def differences(before: RunSpec, after: RunSpec) -> dict[str, str]:
+    """Return `old -> new` for each key that differs, except those of `[start]`."""
+    return dict(_changes(_plain(before), _plain(after)))
+
+
+def _changes(before: Any, after: Any, path: str = "") -> Iterator[tuple[str, str]]:
     if path == "start" or before == after:
-        return []
+        return
     if not (isinstance(before, dict) and isinstance(after, dict)):
-        return [f"{path}: {before!r} -> {after!r}"]
-    return [
-        line
-        for key in dict.fromkeys([*before, *after])
-        for line in _changes(before.get(key), after.get(key), f"{path}.{key}" if path else str(key))
-    ]
+        yield path, f"{before!r:.80} -> {after!r:.80}"
+        return
+    for key in dict.fromkeys([*before, *after]):
+        yield from _changes(before.get(key), after.get(key), f"{path}.{key}" if path else str(key))

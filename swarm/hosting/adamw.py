@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec
-from murmura.swarm.hosting.flat import spans
+from murmura.swarm.hosting.flat import spans, zeros_like
 
 
 class FlatAdamW:
@@ -19,8 +19,8 @@ class FlatAdamW:
         self._spec = spec
         self._parameters = parameters
         self._decayed_elements = decayed_elements
-        self.exp_avg = torch.zeros_like(parameters)
-        self.exp_avg_sq = torch.zeros_like(parameters)
+        self.exp_avg = zeros_like(parameters)
+        self.exp_avg_sq = zeros_like(parameters)
 
     def vectors(self) -> Mapping[str, Tensor]:
         return {"exp_avg": self.exp_avg, "exp_avg_sq": self.exp_avg_sq}

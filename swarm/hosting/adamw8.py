@@ -15,7 +15,7 @@ from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec
 from murmura.swarm.hosting.adamw import adamw_step
-from murmura.swarm.hosting.flat import spans
+from murmura.swarm.hosting.flat import spans, zeros_like
 
 _BLOCK: Final = 64
 _GOLDEN: Final = 0.6180339887498949
@@ -57,7 +57,7 @@ class _Moment:
     """A quantized vector. Unsigned values are divisors, so they are never rounded to zero."""
 
     def __init__(self, like: Tensor, *, signed: bool) -> None:
-        self.codes = torch.zeros_like(like, dtype=torch.int8 if signed else torch.uint8)
+        self.codes = zeros_like(like, dtype=torch.int8 if signed else torch.uint8)
         self.scales = like.new_zeros(-(-len(like) // _BLOCK))
         self._low, self._high = (0, 127) if signed else (1, 255)
 

@@ -27,6 +27,14 @@ def spans(elements: int) -> Iterator[slice]:
         yield slice(start, min(elements, start + SPAN_ELEMENTS))
 
 
+def zeros_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
+    """Like torch's, but reports progress: touching gigabytes of new memory takes seconds."""
+    zeros = torch.empty_like(vector, dtype=dtype)
+    for span in spans(len(zeros)):
+        zeros[span].zero_()
+    return zeros
+
+
 @dataclass(frozen=True, slots=True)
 class Piece:
     """Where one parameter lies in the vector."""

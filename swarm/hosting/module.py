@@ -24,7 +24,7 @@ from murmura.protocols.run import OptimizerSpec
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import largest, largest_of, require_finite
-from murmura.swarm.hosting.flat import FlatLayout, spans
+from murmura.swarm.hosting.flat import FlatLayout, zeros_like
 from murmura.swarm.hosting.optimizers import MakeOptimizer, optimizer_of
 from murmura.swarm.hosting.progress import advance, watch_layers
 
@@ -92,9 +92,7 @@ class HostedModule:
     def gradient(self) -> Tensor:
         """Return the accumulator itself, (n,). It is valid until the next reset or step."""
         if self._gradient is None:
-            self._gradient = torch.empty_like(self._computed)
-            for span in spans(self.layout.elements):
-                self._gradient[span].zero_()
+            self._gradient = zeros_like(self._computed)
         return self._gradient
 
     def reset_gradient(self) -> None:

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from murmura.protocols.run.optimizer import MuonSpec
-from murmura.swarm.hosting.flat import FlatLayout, Piece
+from murmura.swarm.hosting.flat import FlatLayout, Piece, zeros_like
 from murmura.swarm.hosting.progress import advance
 
 _POLYNOMIALS: Final = (
@@ -47,8 +47,8 @@ class FlatMuon:
     def __init__(self, spec: MuonSpec, parameters: Tensor, module: nn.Module) -> None:
         self._spec = spec
         self._parameters = parameters
-        self._exp_avg = torch.zeros_like(parameters)
-        self._exp_avg_sq = torch.zeros_like(parameters)
+        self._exp_avg = zeros_like(parameters)
+        self._exp_avg_sq = zeros_like(parameters)
         self._adam: list[tuple[slice, float]] = []
         embeddings = {
             f"{n}.weight" for n, m in module.named_modules() if isinstance(m, nn.Embedding)

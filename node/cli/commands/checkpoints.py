@@ -19,6 +19,7 @@ from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.clock import unix_s
 from murmura.node.modes import info_of
+from murmura.node.run import model_store
 from murmura.node.run.disk import checkpoint_bytes, checkpoint_folders
 from murmura.node.run.export_options import check_options
 from murmura.node.run.file_places import with_model_folder
@@ -323,6 +324,7 @@ def delete_command(
 ) -> None:
     """Permanently delete this machine's checkpoints of RUN, given by name or by a prefix of its id.
 
+    A downloaded model is deleted with the last run that uses it, even if exported adapters refer to it.
     Other peers keep their checkpoints, and this node can join the run again.
     """
     runs = list(_runs(state_dir, runtime_dir, config_file))
@@ -333,12 +335,13 @@ def delete_command(
     (chosen,) = named
     if _is_training(chosen.run_id, state_dir, runtime_dir, config_file):
         raise NodeError(f"a node trains {_title(chosen)} just now", "`murmura drain` stops it")
-    size = checkpoint_bytes(chosen.folder)
+    size = checkpoint_bytes(chosen.folder) + model_store.unshared_bytes(chosen.folder)
     text = f"{shown(_title(chosen))}: {size / 1e6:,.1f} MB"
     if not (yes or as_json):
         click.confirm(f"delete the checkpoints of {text}?", abort=True)
     for path in checkpoint_folders(chosen.folder):
         shutil.rmtree(path)
+    model_store.release(chosen.folder)
     if as_json:
         print_json({"schema_version": 1, "run_id": str(chosen.run_id), "bytes": size})
     else:

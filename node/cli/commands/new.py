@@ -186,6 +186,12 @@ def model_on_disk(model: str) -> str:
         raise ConfigError(str(error)) from error
 
 
+def kept_path(place: str, folder: Path, *, model: str = "") -> Path:
+    pattern = str(Path(place).expanduser().absolute())
+    named = pattern if not model else f"{pattern}\0{Path(model).expanduser().absolute()}"
+    return folder / f"{hashlib.sha256(os.fsencode(named)).hexdigest()[:16]}.toml"
+
+
 def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
     """Return the run file for the text at a place, made once: the same command goes on with the same run. Raises NodeError.
 
@@ -197,9 +203,7 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
     from murmura.node.host.files import write_atomically
     from murmura.node.host.paths import make_private_dir
 
-    pattern = str(Path(place).expanduser().absolute())
-    named = pattern if not model else f"{pattern}\0{Path(model).expanduser().absolute()}"
-    kept = folder / f"{hashlib.sha256(os.fsencode(named)).hexdigest()[:16]}.toml"
+    kept = kept_path(place, folder, model=model)
     if kept.exists() and _is_current(kept):
         return kept
     text = run_file_for(place, model=model) + security_table(default_key(folder.parent).peer_id)

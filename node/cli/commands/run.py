@@ -15,6 +15,7 @@ from murmura.node import exit_codes
 from murmura.node.cli.grouped import GroupedCommand, GroupedOption
 from murmura.node.host.config import Effective, NodeConfig, flag_name, kind_of, load
 from murmura.node.host.logs import flush_all
+from murmura.protocols.run import RunSpec
 
 _SETTINGS = {
     "Run": {
@@ -153,9 +154,11 @@ def _own_copy(config: NodeConfig, text: str) -> str:
         raise ConfigError(str(error)) from error
 
 
-def _on_text(effective: Effective, text: str) -> Effective:
+def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Effective:
     """Return the settings of a node that trains on this text. Raises NodeError."""
-    from murmura.node.cli.commands.new import kept_run_file
+    from murmura.node.cli.changed_run import run_file_for_text
+    from murmura.node.cli.commands.new import kept_path, kept_run_file
+    from murmura.node.run.file import read_run_file
 
     config = effective.config
     if config.join or config.run:
@@ -167,9 +170,36 @@ def _on_text(effective: Effective, text: str) -> Effective:
     elif Path(text).suffix.lower() == ".toml":
         changed = dataclasses.replace(config, run=text)
     else:
-        file = kept_run_file(text, effective.paths.state_dir / "texts", model=config.model)
+        texts = effective.paths.state_dir / "texts"
+        kept = kept_path(text, texts, model=config.model)
+        if config.model and not kept.exists():
+            amended = None
+        else:
+            amended = run_file_for_text(text, kept, effective.paths, start_over=start_over)
+        before = kept.read_bytes() if kept.exists() else b""
+        file = amended or kept_run_file(text, texts, model=config.model)
+        if file.read_bytes() == before:  # it may have been edited by hand
+            run = read_run_file(file, known=lambda _: True)
+            return _unless_edited(_with(effective, run=str(file)), run, start_over=start_over)
         changed = dataclasses.replace(config, run=str(file))
     return dataclasses.replace(effective, config=changed)
+
+
+def _unless_edited(effective: Effective, run: RunSpec, *, start_over: bool) -> Effective:
+    """Compare a run file with the run that has trained here. Raises NodeError."""
+    from murmura.node.cli.changed_run import run_file_to_use
+    from murmura.node.run.file import data_place, written_pattern
+
+    config = effective.config
+    given = Path(config.run).expanduser()
+    file = run_file_to_use(given, run, effective.paths, start_over=start_over)
+    if file == given:
+        return effective
+    return _with(effective, run=str(file), data=data_place(config) or written_pattern(config))
+
+
+def _with(effective: Effective, **settings: Any) -> Effective:
+    return dataclasses.replace(effective, config=dataclasses.replace(effective.config, **settings))
 
 
 @click.command(cls=GroupedCommand)
@@ -190,7 +220,16 @@ def _on_text(effective: Effective, text: str) -> Effective:
     is_flag=True,
     help="Resume from the available nodes' checkpoints without a quorum (this start only).",
 )
-def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any) -> None:
+@click.option(
+    "--start-over",
+    cls=GroupedOption,
+    heading="Checkpoints and recovery",
+    is_flag=True,
+    help="If the run file or the text has changed, start a new run instead of amending the old one.",
+)
+def command(
+    *, config_file: str | None, new_epoch: bool, start_over: bool, text: str, **flags: Any
+) -> None:
     """Run a node in the foreground until Ctrl-C, SIGTERM or `murmura stop`.
 
     TEXT is a file or directory to train on: this starts a run on it, or resumes that run (see
@@ -201,7 +240,7 @@ def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any
     config show` lists them.
     """
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
-    from murmura.node.run.last_run import with_last_run
+    from murmura.node.run.last_run import RESTARTED, last_run_of, with_last_run
 
     effective = load(given, config_file=Path(config_file) if config_file else None)
     if effective.config.model:
@@ -209,8 +248,12 @@ def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any
 
         config = dataclasses.replace(effective.config, model=model_on_disk(effective.config.model))
         effective = dataclasses.replace(effective, config=config)
+    if os.environ.get(RESTARTED, "") == str(last_run_of(effective.paths)):
+        # The files may have changed since the first start.
+        effective, text = _with(effective, run="", join=""), ""
+    is_file = bool(effective.config.run) or Path(text).suffix.lower() == ".toml"
     if text:
-        effective = _on_text(effective, text)
+        effective = _on_text(effective, text, start_over=start_over)
     effective = with_last_run(effective)
     if effective.config.run:
         from murmura.node.run.file import check_wishes, known_here, options_of, read_run_file
@@ -218,6 +261,8 @@ def command(*, config_file: str | None, new_epoch: bool, text: str, **flags: Any
 
         known = known_here(effective.config, effective.paths)
         run = read_run_file(Path(effective.config.run).expanduser(), known=known)
+        if not effective.config.join and is_file:
+            effective = _unless_edited(effective, run, start_over=start_over)
         check_wishes(run, options_of(effective.config))
         check_fits(run, effective.config)
     from murmura.node.assembly.daemon import run_daemon

@@ -1,0 +1,87 @@
+"""Downloaded models, stored once under `models/HASH` in the state directory. Runs link to them.
+
+All functions take a run's folder, block, and raise OSError.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+from pathlib import Path
+from typing import Final
+
+from murmura.node.run.disk import tree_bytes
+from murmura.node.run.file_places import MODEL
+from murmura.swarm.huggingface.folder import PARTIAL_LIST
+
+FILE_LIST: Final = "model.files"
+"""In a run's folder: the list whose hash names the model."""
+DOWNLOAD: Final = "model.partial"
+_MODELS: Final = "models"
+_SPARSE: Final = ".sparse"
+
+
+def link_stored(folder: Path, sha256: str, *, sparse: bool) -> bool:
+    """Give a run the model that another run has downloaded. Returns whether there is one.
+
+    Args:
+      sparse: the run is a pipeline that can complete a partial model.
+    """
+    for other in folder.parent.iterdir():  # earlier versions kept a copy in each run
+        model = other / MODEL
+        if model.is_dir() and not model.is_symlink() and (other / FILE_LIST).exists():
+            store(other, model)
+    for path in sorted(_models(folder).glob("*")):
+        if path.stem == sha256 and (sparse or not (path / PARTIAL_LIST).exists()):
+            _link(folder, path)
+            return True
+    return False
+
+
+def store(folder: Path, download: Path) -> None:
+    """Move a run's verified download into the store."""
+    name = hashlib.sha256((folder / FILE_LIST).read_bytes()).hexdigest()
+    path = _models(folder) / (name + _SPARSE * (download / PARTIAL_LIST).exists())
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    if path.exists():
+        shutil.rmtree(download)
+    else:
+        download.replace(path)
+    _link(folder, path)
+
+
+def unshared_bytes(folder: Path) -> int:
+    """Return what `release` would free."""
+    return sum(map(tree_bytes, _unshared(folder)))
+
+
+def release(folder: Path) -> None:
+    """Delete a run's downloaded model, unless another run uses it. A user's own model is never deleted."""
+    paths, link = _unshared(folder), folder / MODEL
+    if _is_stored(link):
+        link.unlink()
+    for path in paths:
+        shutil.rmtree(path)
+
+
+def _unshared(folder: Path) -> list[Path]:
+    model = folder / MODEL
+    used = {(other / MODEL).resolve() for other in folder.parent.iterdir() if other != folder}
+    paths = [folder / DOWNLOAD]
+    if (_is_stored(model) or not model.is_symlink()) and model.resolve() not in used:
+        paths.append(model.resolve())
+    return [path for path in paths if path.is_dir()]
+
+
+def _is_stored(link: Path) -> bool:
+    """Links to a user's model are absolute."""
+    return link.is_symlink() and link.readlink().parent == Path("..", "..", _MODELS)
+
+
+def _link(folder: Path, path: Path) -> None:
+    (folder / MODEL).unlink(missing_ok=True)
+    (folder / MODEL).symlink_to(Path("..", "..", _MODELS, path.name))
+
+
+def _models(folder: Path) -> Path:
+    return folder.parent.parent / _MODELS
