@@ -8,6 +8,7 @@ from typing import Any, Final
 import trio
 
 from murmura.node.assembly.amendments import Amendments, amendments_of
+from murmura.node.assembly.crediting import ask_members
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.status import SCHEMA_VERSION, build_status
@@ -155,6 +156,7 @@ class _Commands:
             )
         for member in self._node.services.members:
             if isinstance(member.service, Trains):
+                await ask_members(self._node)  # for the list of contributors
                 facts = await member.service.export(path, options)
                 return {"schema_version": SCHEMA_VERSION, **facts}
         raise ControlError(

@@ -9,7 +9,7 @@ import trio
 
 from murmura.node.assembly.node import Node
 from murmura.node.errors import NodeError
-from murmura.node.history.contributions import read_ledger, tokens_per_sample, write_ledger
+from murmura.node.history.contributions import read_ledger, unit_of, write_ledger
 from murmura.node.modes import info_of
 from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 _TICK_S: Final = 1.0
 _SAVE_EVERY_S: Final = 10.0
 _ASK_EVERY_S: Final = 60.0
-_TIMEOUT_S: Final = 5.0
+_TIMEOUT_S: Final = 3.0
 _ASKED_MAX: Final = 3
 
 
@@ -71,7 +71,7 @@ class Crediting:
 
     def status(self) -> dict[str, Any]:
         report = self._node.contributions
-        return summarize(report.entries, report.tokens_per_sample) | {"problem": self._problem}
+        return summarize(report.entries, report.unit) | {"problem": self._problem}
 
     def _publish(self) -> None:
         node = self._node
@@ -79,7 +79,7 @@ class Crediting:
         node.ledger.rename(node.names | {node.peer_id: node.config.name})
         node.contributions = Report(
             name=node.config.name,
-            tokens_per_sample=tokens_per_sample(node.run),
+            unit=unit_of(node.run),
             entries=node.ledger.entries()[:REPORTED_MAX],
         )
 
@@ -113,32 +113,35 @@ class Crediting:
             if (now := (progress.in_run, progress.peers, progress.finished)) != before:
                 before, pause_s, due_s = now, _TICK_S, 0.0
             if progress.step is not None and trio.current_time() >= due_s:
-                await self._ask_members()
+                await ask_members(self._node)
                 pause_s = min(_ASK_EVERY_S, 2 * pause_s)
                 due_s = trio.current_time() + pause_s
 
-    async def _ask_members(self) -> None:
-        node = self._node
-        statuses = (member.service.status() for member in node.services.members)
-        listed = {row["peer_id"] for status in statuses for row in status.get("members", ())}
-        members = sorted(listed - {str(node.peer_id)})
-        reports: dict[PeerID, Report] = {}
-        async with trio.open_nursery() as nursery:
-            for member in node.rng.sample(members, min(_ASKED_MAX, len(members))):
-                nursery.start_soon(self._ask, PeerID.from_text(member), reports)
-        node.ledger.advance(node.progress().step or 0)
-        node.ledger.merge_untrusted(reports)
 
-    async def _ask(self, peer: PeerID, reports: dict[PeerID, Report]) -> None:
-        node = self._node
-        try:
-            answer = await node.caller.call(
-                peer, STATUS_SERVICE, CONTRIBUTIONS_REQUEST, deadline_s=_TIMEOUT_S
-            )
-            with node.guard.blaming(peer):
-                status = public_status_untrusted(answer.message)
-        except CALL_FAILURES as error:
-            log.debug("no report of contributions: peer=%s reason=%s", peer, error)
-            return
-        if status.run == node.membership.run_id and isinstance(status, DetailedStatus):
-            reports[peer] = status.contributions
+async def ask_members(node: Node) -> None:
+    """Complete the ledger from the reports of a few members."""
+    if not node.ledger.is_open:
+        return
+    statuses = (member.service.status() for member in node.services.members)
+    listed = {row["peer_id"] for status in statuses for row in status.get("members", ())}
+    members = sorted(listed - {str(node.peer_id)})
+    reports: dict[PeerID, Report] = {}
+    async with trio.open_nursery() as nursery:
+        for member in node.rng.sample(members, min(_ASKED_MAX, len(members))):
+            nursery.start_soon(_ask, node, PeerID.from_text(member), reports)
+    node.ledger.advance(node.progress().step or 0)
+    node.ledger.merge_untrusted(reports)
+
+
+async def _ask(node: Node, peer: PeerID, reports: dict[PeerID, Report]) -> None:
+    try:
+        answer = await node.caller.call(
+            peer, STATUS_SERVICE, CONTRIBUTIONS_REQUEST, deadline_s=_TIMEOUT_S
+        )
+        with node.guard.blaming(peer):
+            status = public_status_untrusted(answer.message)
+    except CALL_FAILURES as error:
+        log.debug("no report of contributions: peer=%s reason=%s", peer, error)
+        return
+    if status.run == node.membership.run_id and isinstance(status, DetailedStatus):
+        reports[peer] = status.contributions

@@ -294,8 +294,12 @@ class TrainingService:
 
     def _validation_status(self) -> dict[str, Any]:
         history = self._node.checkpoints.best.history
+        initial = history.initial_loss(self._node.run.first_step)
+        recorded = self._node.timeline.validation
+        if self._node.run.amendment and recorded and recorded[0].step == 0:
+            initial = recorded[0].loss
         return {
-            "initial_held_out_loss": history.initial_loss(self._node.run.first_step),
+            "initial_held_out_loss": initial,
             "best_held_out_loss": history.best.loss if history.best else None,
             "best_step": history.best.step if history.best else None,
         }

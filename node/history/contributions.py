@@ -10,9 +10,11 @@ import msgpack
 
 from murmura.node.host.files import write_atomically
 from murmura.protocols.contributions.ledger import LedgerState
+from murmura.protocols.contributions.report import Unit
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.run import ExamplesSpec, RunSpec
+from murmura.protocols.run import ExamplesSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run.data import ScriptDataSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 
 log = logging.getLogger(__name__)
@@ -37,10 +39,14 @@ def write_ledger(folder: Path, state: LedgerState) -> None:
     write_atomically(folder / LEDGER_FILE, msgpack.packb(encode(state)))
 
 
-def tokens_per_sample(run: RunSpec) -> float:
-    """Return the mean sequence length according to the run file; 0 if samples are not text."""
+def unit_of(run: RunSpec) -> Unit:
+    """Use only the run file, so that the figures reveal nothing about a member's data."""
     data = run.data
+    if isinstance(data, ScriptDataSpec):  # a script chooses its own batches
+        return Unit("steps", 1 / run.training.batch)
     if isinstance(data, ExamplesSpec) and data.training_sequences and run.has_examples:
-        return data.training_tokens / data.training_sequences
+        return Unit("tokens", data.training_tokens / data.training_sequences)
+    if isinstance(data, OwnDataSpec) and data.sequence_tokens:
+        return float(data.sequence_tokens)
     context: int = getattr(run.model, "context", 0)
-    return float(context) if context > 1 else 0.0
+    return Unit("tokens", context) if context > 1 else Unit()

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import NodeError
-from murmura.node.history.contributions import tokens_per_sample
+from murmura.node.history.contributions import unit_of
 from murmura.node.host.files import write_atomically
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.run import RunSpec
@@ -22,7 +22,7 @@ _END: Final = b"<!-- murmura:end -->"
 def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...]) -> list[str]:
     """Write a directory's model card, or a file's side file. Return a warning if that fails."""
     facts = {"run": run.name, "run_id": str(run.run_id), "mode": run.mode, "step": step}
-    facts |= summarize(entries, tokens_per_sample(run))
+    facts |= summarize(entries, unit_of(run))
     side_file = path.with_name(f"{path.name}.contributions.json")
     try:
         if path.is_dir():

@@ -105,7 +105,7 @@ def report(status: PublicStatus, skew_s: float | None) -> dict[str, Any]:
     if isinstance(status, DetailedStatus):
         table = status.contributions
         facts["name"] = table.name or None
-        facts["contributions"] = summarize(table.entries, table.tokens_per_sample)
+        facts["contributions"] = summarize(table.entries, table.unit)
     skew = None if skew_s is None else round(skew_s, 3) + 0.0
     return {"schema_version": SCHEMA_VERSION, **facts, "clock_skew_seconds": skew}
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.names import MachineName
@@ -35,26 +35,32 @@ class Entry:
         return self.phase, self.step
 
 
+@dataclass(frozen=True, slots=True)
+class Unit:
+    """How work is shown. It follows from the run file alone."""
+
+    name: Literal["tokens", "samples", "steps"] = "samples"
+    per_sample: Annotated[float, Range(0.0, 1e19)] = 1.0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
     name: MachineName = ""
     """The sender's."""
-    tokens_per_sample: Annotated[float, Range(0.0, 1e19)] = 0.0
-    """From the run file; 0 if the run does not train on text."""
+    unit: Unit = field(default_factory=Unit)
     entries: Annotated[tuple[Entry, ...], Size(0, REPORTED_MAX)] = ()
 
 
-def summarize(entries: tuple[Entry, ...], tokens_per_sample: float) -> dict[str, Any]:
+def summarize(entries: tuple[Entry, ...], unit: Unit) -> dict[str, Any]:
     """Return the table as plain data, for status output and exports."""
-    scale = tokens_per_sample or 1.0
     return {
-        "unit": "tokens" if tokens_per_sample else "samples",
+        "unit": unit.name,
         "contributors": [
             {
                 "peer_id": str(entry.peer),
                 "name": entry.name or None,
-                "accepted": round(entry.samples * scale),
-                "unconfirmed": round(entry.unconfirmed * scale),
+                "accepted": round(entry.samples * unit.per_sample),
+                "unconfirmed": round(entry.unconfirmed * unit.per_sample),
                 "joined_step": entry.joined,
             }
             for entry in entries

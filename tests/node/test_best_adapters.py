@@ -4,6 +4,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from murmura.node.assembly.crediting import Crediting
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_final_model import export
 from tests.node.test_huggingface import write_run
@@ -19,6 +20,7 @@ def test_the_best_adapters_are_merged_and_converted_live_and_offline(tmp_path):
 
     async def script(world):
         node = await world.node("one", run=str(run), threads=1, nice=0)
+        await world.nursery.start(Crediting(node).run)
         service = await train(world, node)
         assert not (await until(service, lambda s: finished(s) or s["problems"]))["problems"]
         await service.export(tmp_path / "live", {"best": True, "merged": True, "dtype": "float16"})
@@ -28,3 +30,6 @@ def test_the_best_adapters_are_merged_and_converted_live_and_offline(tmp_path):
     live, offline = (load_file(tmp_path / n / "model.safetensors") for n in ("live", "offline"))
     torch.testing.assert_close(live, offline, rtol=0, atol=0)
     assert {tensor.dtype for tensor in live.values()} == {torch.float16}
+    card = (tmp_path / "live" / "README.md").read_text()
+    assert "Accepted tokens" in card
+    assert card == (tmp_path / "offline" / "README.md").read_text()

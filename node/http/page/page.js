@@ -247,7 +247,8 @@ function showFigures(status, section) {
       [`best validation loss, step ${figure(section.best_step)}`, figure(section.best_held_out_loss)],
     );
   }
-  byId("figures").replaceChildren(...rows.map(([name, value]) => make("div", { class: "figure" }, make("b", {}, value), make("span", {}, name))));
+  const known = rows.filter(([, value]) => value !== figure(null));
+  byId("figures").replaceChildren(...known.map(([name, value]) => make("div", { class: "figure" }, make("b", {}, value), make("span", {}, name))));
 }
 
 function showSample(sample) {

@@ -2,13 +2,16 @@
 
 import tomllib
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from markdown_it import MarkdownIt
 
+from murmura.node.history.contributions import unit_of
 from murmura.node.history.model_card import write_credits
-from murmura.protocols.contributions.report import Entry
+from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run.data import ScriptDataSpec
 from murmura.protocols.run.spec import run_from_plain
 from tests.node.nodes import RUN_TOML
 
@@ -38,6 +41,13 @@ def test_another_export_keeps_what_the_user_has_written(tmp_path):
     edited = f"Before\n{card(tmp_path, name)}After\n"
     (tmp_path / "README.md").write_text(edited)
     assert card(tmp_path, name, samples=20) == edited.replace("1,280", "2,560")
+
+
+def test_a_scripts_work_is_counted_in_steps():
+    script = SimpleNamespace(data=ScriptDataSpec(kind="script"), training=RUN.training)
+    entries = (Entry(peer=PeerID(b"a" * 38), samples=7 * RUN.training.batch),)
+    table = summarize(entries, unit_of(script))
+    assert (table["contributors"][0]["accepted"], table["unit"]) == (7, "steps")
 
 
 def test_a_card_that_cannot_be_written_is_a_warning(tmp_path):
