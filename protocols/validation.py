@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import statistics
 from collections.abc import Sequence
@@ -19,6 +20,8 @@ _ABSOLUTE_RISE_MIN: Final = 0.01
 _NOISE_FACTOR: Final = 3.0
 """About five standard deviations of independent noise: the best loss is itself an outlier."""
 _NOISE_WINDOW: Final = 64
+_JUMP_FACTOR: Final = 1.5
+_JUMP_MIN: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,26 @@ class ValidationHistory:
     @cached_property
     def best(self) -> Validation | None:
         return min(self.entries, key=lambda entry: entry.loss, default=None)
+
+    @cached_property
+    def jump(self) -> tuple[Validation, Validation] | None:
+        """The evaluations before and after a sudden rise, unless the loss has come back since."""
+        for before, after in itertools.pairwise(self.entries):
+            if min(after.loss, self.entries[-1].loss) > _JUMP_FACTOR * before.loss + _JUMP_MIN:
+                return before, after
+        return None
+
+    def jump_problem(self, *, has_owner: bool) -> str:
+        """Return the message for the operator after a jump, or an empty string."""
+        if self.jump is None:
+            return ""
+        before, after = self.jump
+        rewind = "the owner can go back with `murmura amend --rewind best`, and " * has_owner
+        return (
+            f"validation loss jumped from {before.loss:.4g} at step {before.step:,} to {after.loss:.4g} at"
+            f" step {after.step:,}, from a faulty peer or a high learning rate; {rewind}"
+            "`murmura export --best PATH` writes the best model"
+        )
 
     @cached_property
     def warnings(self) -> tuple[str, ...]:

@@ -14,6 +14,7 @@ from murmura.node.host.files import leave_deleted_folder
 from murmura.node.host.limits import usage
 from murmura.node.host.systemd import Supervisor
 from murmura.protocols.health import GRACE_S, Facts
+from murmura.swarm.hosting.progress import chunks_done
 
 log = logging.getLogger(__name__)
 
@@ -29,17 +30,19 @@ LOOK_EVERY_S: Final = 1.0
 
 async def watch_health(node: Node) -> None:
     """See how training goes, and log when that changes from well to not, or back; until cancelled."""
-    unhealthy = False
+    unhealthy, chunks = False, chunks_done()
     while True:
         progress = node.progress()
         node.pace.take(trio.current_time() - node.started_s, progress)
+        is_loading, chunks = progress.step is None and chunks_done() != chunks, chunks_done()
         if node.trains:
             facts = Facts(
                 step=progress.step,
                 complete=progress.steps is not None and progress.step == progress.steps,
                 leaving=not node.life.takes_work,
                 resting=progress.resting,
-                computing=node.long_task() is not None and node.stalled_seconds() < GRACE_S,
+                computing=is_loading
+                or (node.long_task() is not None and node.stalled_seconds() < GRACE_S),
                 waiting_for=progress.waiting_for,
             )
             node.health.observe(trio.current_time(), facts)

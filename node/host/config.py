@@ -49,6 +49,7 @@ _PATHS: Final = ("run", "data", "model", "data_folders")
 SECRET: Final = {"secret": True}
 """Field metadata: shown as set or not set, never as a value."""
 
+_Column = Annotated[str, Size(0, 256)]
 Multiaddr = Annotated[str, Size(1, 256)]
 EVERYWHERE: Final = ("/ip4/0.0.0.0/tcp/0", "/ip6/::/tcp/0")
 """Listen on all interfaces."""
@@ -72,6 +73,14 @@ class NodeConfig:
     """Where the run's text is on this machine; empty takes the place the run file names."""
     model: Annotated[str, Size(0, 4096)] = ""
     """The run's model folder on this machine, where it is another one than the run file names."""
+    encoding: Annotated[str, Size(0, 32)] = ""
+    subset: _Column = ""
+    column: _Column = ""
+    prompt_column: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
+    answer_column: _Column = ""
+    system_column: _Column = ""
+    messages_column: _Column = ""
+    """How `data` is read in a run where each member has its own, as for `murmura new`."""
     share_text: bool = False
     """Give the run's text to members also where the run is public: whoever learns of it may take part."""
     fetch_max_mb: Annotated[int, Range(1, 1 << 30)] = 40_000
@@ -126,6 +135,8 @@ class NodeConfig:
     """Of each part. With fewer than 2 there is none to fall back on."""
     checkpoints_kept_days: Annotated[float, Range(0.01, 36_500.0)] = 30.0
     """Older ones are deleted, but for the newest of all."""
+    checkpoints_older_mb: Annotated[int, Range(0, 1 << 30)] = 2000
+    """Disk space for further checkpoints at doubling ages, to which a run can be rewound."""
     schedule_hours: Annotated[tuple[Annotated[str, Size(3, 32)], ...], Size(0, 16)] = ()
     """Hours of this machine's clock in which the node may train, e.g. 22:00-07:00; outside of them it is paused."""
     schedule_on_battery: bool = True

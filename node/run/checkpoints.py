@@ -400,6 +400,7 @@ class Checkpoints:
                 age_max_s=self._config.checkpoints_kept_days * _DAY_S,
                 now_unix_s=unix_s(),
                 needed=needed,
+                older_bytes_max=self._config.checkpoints_older_mb * 10**6,
             )
             self._delete(gone)
         except Exception:

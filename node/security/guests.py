@@ -54,7 +54,7 @@ class Guests:
         self.access = Access()
         """From amendments. An allowlist there replaces the guest list."""
         self._list: GuestList | None = None
-        self._is_read = False
+        self._is_read = self._is_damaged = False
         self._met_s: dict[PeerID, float] = {}
         """When each was told of the newest list."""
         self._refused_by: set[PeerID] = set()
@@ -89,14 +89,16 @@ class Guests:
         if owner is None or peer in (owner, self._signer.peer_id):
             return False
         known = self._known()
-        return peer not in known.peers if known is not None else owner == self._signer.peer_id
+        if known is not None:
+            return peer not in known.peers
+        return self._is_damaged or owner == self._signer.peer_id
 
     @property
     def problem(self) -> str:
         """What keeps this node out, for a person; empty when nothing does."""
         me = self._signer.peer_id
         known = self._known()
-        is_in = known is not None and me in known.peers
+        is_in = known is not None and me in known.peers and self.owner not in self._refused_by
         is_unused = self._membership.spec is not None and self.owner is None
         if is_in or is_unused or me == self.owner or not self._refused_by:
             return ""
@@ -127,7 +129,11 @@ class Guests:
         if not self._is_read and self._membership.spec is not None:
             self._is_read = True
             self._list = self._read() if self.owner is not None else None
+            self._is_damaged = self._list is None and self._path.exists()
         return self._list
+
+    def _shown_to(self, peer: PeerID) -> GuestList | None:
+        return None if self.refuses(peer) else self._known()
 
     # --- the service ---
 
@@ -163,7 +169,7 @@ class Guests:
 
     async def _meet(self, peer: PeerID) -> None:
         """Show a peer our list, and take its own. Who is on neither is hung up on; it may knock again."""
-        said = encode(Introduction(known=self._known()))
+        said = encode(Introduction(known=self._shown_to(peer)))
         try:
             answer = await self._caller.call(peer, GUESTS_SERVICE, said, deadline_s=_ASK_S)
             with self._caller.guard.blaming(peer):
@@ -184,7 +190,7 @@ class Guests:
             self.knocking[peer] = None
             if len(self.knocking) > KNOCKS_MAX:
                 del self.knocking[next(iter(self.knocking))]
-        return Answer(encode(Introduction(known=self._known(), heard=not refused)))
+        return Answer(encode(Introduction(known=self._shown_to(peer), heard=not refused)))
 
     def _take(self, said: Introduction) -> None:
         """Keep a list that is newer than ours. Raises RemoteProtocolError for one that the owner has not signed."""
@@ -209,7 +215,7 @@ class Guests:
         write_atomically(self._path, bytes(msgpack.packb(encode(found))))
 
     def _read(self) -> GuestList | None:
-        """Return the list of a former life. A damaged file is told, and others have it."""
+        """Return the list of a former life. With a damaged one, only the owner is heard until a member sends it."""
         try:
             found = decode(GuestList, unpack_untrusted(self._path.read_bytes()))
         except FileNotFoundError:

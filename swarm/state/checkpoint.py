@@ -227,11 +227,13 @@ def expired(
     age_max_s: float,
     now_unix_s: float,
     needed: Collection[str] = (),
+    older_bytes_max: int = 0,
 ) -> list[Checkpoint]:
     """Return what may be deleted: of each part all but the newest `kept`, and what is too old. The newest of all stays.
 
     So do those that others, who write more rarely, are likely to have as well: for a part that is written at multiples of
     n, the newest multiples of 2n, 4n and 8n (see swarm.state.cadence). So does the newest of each `needed` part.
+    Checkpoints at doubling ages stay too, the youngest first, as long as they fit in `older_bytes_max`.
     """
     newest_first = sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True)
     stay = set(newest_first[:1])
@@ -246,7 +248,29 @@ def expired(
             for k in (1, 2, 3)
         ]
         stay |= {c for c in recent if now_unix_s - c.manifest.written_unix_s <= age_max_s}
+    for checkpoint in _at_doubling_ages(newest_first):
+        manifest = checkpoint.manifest
+        if checkpoint not in stay and now_unix_s - manifest.written_unix_s <= age_max_s:
+            older_bytes_max -= manifest.byte_count
+            if older_bytes_max >= 0:
+                stay.add(checkpoint)
     return [c for c in newest_first if c not in stay]
+
+
+def _at_doubling_ages(newest_first: list[Checkpoint]) -> list[Checkpoint]:
+    """Return each part's first checkpoint in its last two blocks of 2, 4, 8, ... versions.
+
+    The blocks are aligned, so that the stages of a pipeline keep the same steps.
+    """
+    newest: dict[str, int] = {}
+    first: dict[tuple[int, int, str], Checkpoint] = {}
+    for checkpoint in newest_first:
+        part, version = checkpoint.manifest.part, checkpoint.manifest.version
+        last = newest.setdefault(part, version)
+        for level in range(1, last.bit_length()):
+            if (blocks_ago := (last >> level) - (version >> level)) in (0, 1):
+                first[level, blocks_ago, part] = checkpoint
+    return [first[key] for key in sorted(first)]
 
 
 def delete(checkpoint: Checkpoint) -> None:

@@ -84,7 +84,10 @@ def weights(node, *options):
     path = node.paths.state_dir / f"{time.monotonic_ns()}.safetensors"
     done = node.command(*options or ["export"], str(path))
     assert done.returncode == 0, done.stderr
-    return torch.cat([tensor.flatten() for _, tensor in sorted(load_file(path).items())])
+    tensors = load_file(path)
+    # Gossip moves a moe run's other parameters at any learning rate.
+    names = [name for name in tensors if ".experts." in name] or tensors
+    return torch.cat([tensors[name].flatten() for name in sorted(names)])
 
 
 @pytest.mark.parametrize("mode", TABLES)
@@ -103,6 +106,7 @@ def test_a_finished_run_continues_from_its_weights(start, mode):
     assert finished(nodes, 1) == {32}
     assert (weights(member) - final).norm() <= 1e-4 + 2 * apart
     if not shares_steps:
+        assert all("checkpoint: batches=24" in node.log.read_text() for node in nodes)
         assert "cannot be rewound" in owner.command("amend", "--rewind", "16").stderr
         amend(owner, "--steps", "5")
         assert finished(nodes, 2) == {5}

@@ -24,6 +24,7 @@ LINE = r"murmura ((?:[a-z]|--)[^`<>|;&#)\n]*)"
 
 SHOWN_BY = {
     "node/assembly/": ["run"],
+    "node/cli/changed_run.py": ["amend"],  # it composes that command
     "node/cli/data_section.py": ["new", "run", "config data"],
     "node/cli/commands/checkpoints.py": ["checkpoints export"],
     "node/control/client.py": ["status", "drain", "export"],

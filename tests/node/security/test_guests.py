@@ -120,3 +120,22 @@ def test_a_run_without_an_owner_has_no_list(tmp_path: Path) -> None:
         assert (await command_table(node)["guests"]({}))["owner"] is None
 
     play(tmp_path, script)
+
+
+def test_a_damaged_list_fails_closed_and_no_list_goes_to_a_refused_peer(tmp_path: Path) -> None:
+    async def script(world: World) -> None:
+        owner = await owner_of(world)
+        owner.guests.admit(STRANGER.peer_id)
+        outsider = await start(world, "out", join=invite_of(owner), run=owner.config.run)
+        await until(lambda: bool(outsider.guests.problem))
+        assert outsider.guests.peers == ()
+
+        (outsider.membership.folder / FILE).write_bytes(b"\xc1torn")
+        guests = Guests(
+            outsider.membership, outsider.signer, outsider.host, outsider.guard, outsider.rates
+        )
+        assert guests.refuses(STRANGER.peer_id)
+        guests._take(Introduction(known=owner.guests._list))
+        assert not guests.refuses(STRANGER.peer_id)
+
+    play(tmp_path, script)
