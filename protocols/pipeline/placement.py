@@ -196,8 +196,6 @@ class Staffing:
             return None
         targets = [stage]
         for target in targets:
-            if (peer := self._spare(target, keep=keep)) is not None:
-                return peer, target
             targets += [
                 other
                 for other, members in enumerate(self._staying)
@@ -205,7 +203,8 @@ class Staffing:
                 and len(members) == keep
                 and any(s.synced and s.can_host(target) for s in members.values())
             ]
-        return None
+        moves = ((self._spare(target, keep=keep), target) for target in targets)
+        return next(((peer, target) for peer, target in moves if peer is not None), None)
 
     def reinforce(self) -> tuple[PeerID, int] | None:
         """Name a member to move at a step's end, to a stage that one more loss would end. One fetch at a time."""
