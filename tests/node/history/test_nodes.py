@@ -63,6 +63,10 @@ def test_members_agree_and_keep_their_records(tmp_path, capsys, kind):
             await until(service, finished)
         await trio.sleep(8)
         assert table_of(one) == table_of(two)
+        for name, witness in (("one", second), ("two", first)):
+            # A short gossip run may end before one side's models are accepted.
+            was_used = kind not in ("gossip", "moe") or witness.status()["averages"] > 1
+            assert bool(table_of(one)[name][0]) == was_used
         kept.update(table=table_of(one), history=history_of(one))
         await first.export(tmp_path / "live", {})
         for service in (first, second):
@@ -71,7 +75,6 @@ def test_members_agree_and_keep_their_records(tmp_path, capsys, kind):
     play(tmp_path, first_day)
     table = kept["table"]
     assert table.keys() == {"one", "two"}
-    assert all(accepted for accepted, _ in table.values()), table
     assert all(0 < sum(pair) <= TOKENS for pair in table.values())
     if kind in ("recipe", "pipeline"):
         assert sum(map(sum, table.values())) == TOKENS
