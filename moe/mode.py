@@ -124,6 +124,7 @@ class MoeMode:
         self._capacities: dict[PeerID, int] = {}
         self._experts_left = trio.Event()
         self._trunk_left = trio.Event()
+        self._has_data = True
         self._data_problem = ""
         self._pace = Pace(context.run.training.batch)
         self._evaluation: Evaluation | None = None
@@ -266,7 +267,7 @@ class MoeMode:
         )
 
     async def _train(self, resources: Resources, peer: ExpertPeer, *, founds: bool) -> None:
-        """Train the trunk, on a thread of its own, once there are experts. Returns when the data cannot be used."""
+        """Train the trunk, on a thread of its own, once there are experts. Returns if `[start]` does not fit."""
         node_options, joins = self._context.wishes, False
         async with ComputeThread(
             "trunk",
@@ -277,8 +278,6 @@ class MoeMode:
             resources.more.append(trunk)
             if self._models is None or self._begun:
                 task = await self._open_task(peer)
-                if task is None:
-                    return
                 learner = await trunk.run_own(self._new_learner, task, self._models)
                 if self._models is None:
                     resumed = await self._own.resume(learner, trunk)
@@ -297,6 +296,7 @@ class MoeMode:
                 epoch=self._own.new_epoch(),
                 founds=founds and not self._begun,
                 joins=joins,
+                has_data=self._has_data,
                 averages=self._own.averages,
                 hooks=GossipHooks(
                     trained=self._trained,
@@ -318,7 +318,8 @@ class MoeMode:
             except* BridgeClosedError:
                 log.debug("a batch was given up: this part of the node is ending")
 
-    async def _open_task(self, peer: ExpertPeer) -> MoeTask | None:
+    async def _open_task(self, peer: ExpertPeer) -> MoeTask:
+        """Without the data, wait for the end of the run, to fetch its model."""
         try:
             text = await trio.to_thread.run_sync(
                 functools.partial(
@@ -331,7 +332,9 @@ class MoeMode:
         except DataError as error:
             self._data_problem = str(error)
             log.error("does not train: %s", error)
-            return None
+            await self._context.ended()
+            text = None
+        self._has_data = text is not None
         return MoeTask(self._run, text, peer.network, failed=self._step_failed)
 
     async def _begin_from_start(self, learner: Learner, trunk: ComputeThread) -> bool:
@@ -468,12 +471,13 @@ class MoeMode:
             self._gossip.divergence.problem if self._gossip is not None else "",
             self._evaluation.problem if self._evaluation else "",
         )
+        finished = self._gossip is not None and self._gossip.finished
         return Progress(
             in_run=self._peer is not None,
             role=f"{hosted} experts" + (", trains" if self._gossip is not None else ""),
             step=learner.trained if learner is not None else None,
             steps=self._run.training.steps,
-            finished=self._gossip is not None and self._gossip.finished,
+            finished=finished,
             loss=self._pace.loss,
             held_out_loss=self._evaluation.loss if self._evaluation else None,
             samples_per_second=self._pace.samples_per_second,
@@ -481,7 +485,7 @@ class MoeMode:
             waiting_for=self._waiting_for(),
             resting=self._gossip is None
             and (not self._context.wishes.train or self._returning_s > 0),
-            problems=tuple(filter(None, (self._data_problem, *divergence))),
+            problems=tuple(filter(None, ("" if finished else self._data_problem, *divergence))),
             diverged=any(divergence),
         )
 
@@ -567,6 +571,8 @@ class MoeMode:
         gossip, models, peer, keeper = self._gossip, self._models, self._peer, self._keeper
         if gossip is None or models is None or peer is None or keeper is None:
             raise ExportRefusedError("this node does not train, or has not begun to")
+        if not (self._has_data or gossip.finished):
+            raise ExportRefusedError("this node is still fetching the final model")
         assert self._resources is not None
         export = Export(self._context, self._resources, peer, keeper, gossip, models)
         return await export.write(path, checkpoint=bool(options.get("checkpoint")))

@@ -37,7 +37,7 @@ class MoeTask(TextTask):
     def __init__(
         self,
         run: RunSpec,
-        text: RunText,
+        text: RunText | None,
         network: ExpertNetwork,
         *,
         failed: Callable[[TooFewExpertsError], None] = lambda error: None,

@@ -137,6 +137,8 @@ class RunContext:
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
+    ended: Callable[[], Awaitable[None]] = trio.sleep_forever
+    """Waits until the run is said to be over, so that a node without data can fetch the model."""
 
     @property
     def me(self) -> PeerID:

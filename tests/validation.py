@@ -73,8 +73,14 @@ def _pieces(documents, length_max):
 def _validation(sequences, run):
     """Sample the validation split from a mapping of hashed content to sequence."""
     seed, share = run.get("seed", 0), run["data"].get("held_out", 0.05)
-    count = max(1, round(share * len(sequences)))
-    chosen = _shuffled(sorted(sequences, key=_key), f"{seed}:split")[:count]
+    if (split := run["data"].get("split")) is not None:
+        factor = _key(f"{split.get('seed', 0)}:split".encode()) | 1
+        chosen = [
+            c for c in sorted(sequences, key=_key) if _key(c) * factor % 2**64 < share * 2**64
+        ]
+    else:
+        count = max(1, round(share * len(sequences)))
+        chosen = _shuffled(sorted(sequences, key=_key), f"{seed}:split")[:count]
     return [sequences[content] for content in _shuffled(chosen, f"{seed}:validation")]
 
 
@@ -90,7 +96,10 @@ def _batches(run):
 
 def _ring_windows(documents, run):
     context, (batches, size) = run["model"]["context"], _batches(run)
-    pieces = _pieces(documents, max(context, min(2048, sum(map(len, documents)) // 200)))
+    usual = min(2048, sum(map(len, documents)) // 200)
+    pieces = _pieces(
+        documents, max(context, run["data"].get("split", {}).get("passage_bytes", usual))
+    )
     ring = b"".join(_validation({piece: piece for piece in pieces}, run))
     starts = (
         _key(label.encode()) + index * context

@@ -156,6 +156,11 @@ class Drafter:
         from murmura.swarm.corpus.survey import Limits, survey
         from murmura.swarm.datasets.report import Report
 
+        if run.has_own_data:
+            raise ConfigError(
+                "each member of this run trains on its own data, which no amendment can replace",
+                "to change yours, edit the files or restart with `murmura run --data PATH`",
+            )
         if not isinstance(run.data, ExamplesSpec):
             raise ConfigError(
                 f"the data of this run, of the kind {run.data.kind!r}, cannot be replaced"
@@ -175,6 +180,7 @@ class Drafter:
                     report,
                 ),
                 held_out=old.held_out,
+                keep_split=True,
                 chat_template=old.chat is None or old.chat.template != "bare",
             )
             stage_own_text(self.store, found.data, request.data)

@@ -33,6 +33,7 @@ from murmura.node.host.http_address import HttpAddress, parse_address
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
 from murmura.node.http.listener import BoundedListener, DeadlineStream
+from murmura.node.http.redaction import redacted
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ class HttpServer:
                 status=self._shared_status,
                 history=lambda: history_of(node),
                 alive=functools.partial(alive_problem, node),
-                ready=functools.partial(ready_problem, node),
+                ready=self._ready_problem,
                 started=functools.partial(started_problem, node),
             ),
             Access(names=names, token=token),
@@ -104,8 +105,20 @@ class HttpServer:
     def _shared_status(self) -> dict[str, Any]:
         now_s = trio.current_time()
         if self._status is None or now_s - self._status[0] >= SHARED_S:
-            self._status = (now_s, build_status(self._node, now_unix_s=unix_s()))
+            status = build_status(self._node, now_unix_s=unix_s())
+            self._status = (now_s, redacted(status) if self._hides_data else status)
         return self._status[1]
+
+    def _ready_problem(self) -> str:
+        problem = ready_problem(self._node)
+        return problem.partition(":")[0] if self._hides_data else problem
+
+    @property
+    def _hides_data(self) -> bool:
+        """With `http_hosts`, a proxy may forward other machines to a loopback address."""
+        run = self._node.membership.spec
+        is_remote = not self.address.is_loopback or bool(self._node.config.http_hosts)
+        return is_remote and run is not None and run.has_own_data
 
 
 @asynccontextmanager

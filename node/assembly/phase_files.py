@@ -11,6 +11,7 @@ import trio
 from murmura.node.amendments.store import Store
 from murmura.node.amendments.text import stage_own_text
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.run_end import RunEnd
 from murmura.node.errors import NodeError
 from murmura.node.run.file_places import OWN_TEXT, TEXT
 from murmura.node.run.forecast import check_fits
@@ -65,7 +66,7 @@ class PhaseFiles:
             self._report(str(error))
             await trio.sleep_forever()
         if config.train and isinstance(run.data, ExamplesSpec) and run.data != self._node.run.data:
-            await self._get_text(run.data)
+            await self._get_text(run.data, RunEnd(self._node, run))
         await self._get_parameters(chain.phase)
 
     async def _get_parameters(self, phase: Phase) -> None:
@@ -73,7 +74,7 @@ class PhaseFiles:
             path, size = parameters_file(self._store.folder, sha256), phase.weights_bytes
             await self._fetch(path, sha256, size, "parameters", "the owner's node has them")
 
-    async def _get_text(self, data: ExamplesSpec) -> None:
+    async def _get_text(self, data: ExamplesSpec, end: RunEnd) -> None:
         """An amendment names no path. Only the place that the operator gave for this run is read."""
         place, own = self._node.data_place, self._store.staged_text(data.sha256, own=True)
         if place and not own.exists():
@@ -85,13 +86,20 @@ class PhaseFiles:
                 log.info("the amended data is not at %s; asking other members", place)
         if not own.exists():
             advice = "if you have a copy, restart with `murmura run --data PATH`"
-            await self._fetch(
-                self._store.staged_text(data.sha256, own=False),
-                data.sha256,
-                data.bytes_max,
-                "data",
-                advice,
-            )
+            path = self._store.staged_text(data.sha256, own=False)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._give_up_text, end, nursery.cancel_scope)
+                await self._fetch(path, data.sha256, data.bytes_max, "data", advice)
+                nursery.cancel_scope.cancel()
+
+    async def _give_up_text(self, end: RunEnd, download: trio.CancelScope) -> None:
+        """The final model can be fetched without a text that is unavailable."""
+        while not (self.problem and await end.is_reached()):  # noqa: ASYNC110 - polls the members
+            await trio.sleep(_RETRY_S)
+        # An earlier download must not pass for this phase's text.
+        await trio.Path(self._store.folder / TEXT).unlink(missing_ok=True)
+        self.problem = ""
+        download.cancel()
 
     async def _fetch(self, path: Path, sha256: str, size: int, what: str, advice: str) -> None:
         node, began_s = self._node, trio.current_time()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, cast
@@ -12,6 +13,7 @@ from typing import Final, cast
 import trio
 
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.run_end import RunEnd
 from murmura.node.run import model_store
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import MODEL, OWN_TEXT, text_from_members, who_gets
@@ -51,6 +53,10 @@ _WHAT_HELPS: Final = {
 }
 
 
+class _NotNeededError(Exception):
+    """No member gives the text, and the run is over."""
+
+
 class RunFiles:
     """Of one run on this node.
 
@@ -62,6 +68,7 @@ class RunFiles:
     def __init__(self, node: Node, run: RunSpec, *, told: Callable[[str], None]) -> None:
         self.problem = ""
         """Why something is not here yet."""
+        self.end = RunEnd(node, run)
         self._node = node
         self._run = run
         self._told = told
@@ -89,8 +96,9 @@ class RunFiles:
             await self._retry("model", partial(self._open_sparse, model, codec))
         if self._text is not None and not self._text.exists():
             assert isinstance(data, DocumentsSpec)
-            await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
-            log.info("fetched the run's text from members")
+            with suppress(_NotNeededError):
+                await self._get(fetcher, self._text, data.sha256, "text", bytes_max=data.bytes_max)
+                log.info("fetched the run's text from members")
         self._told("has all files of the run")
         self.problem = ""
 
@@ -189,6 +197,8 @@ class RunFiles:
             except DataError as error:
                 await self._refuse(str(error))
             except FetchError as error:
+                if what == "text" and self.problem and await self.end.is_reached():
+                    raise _NotNeededError from error
                 if trio.current_time() > began_s + _PATIENCE_S:
                     self._say(
                         f"the run's {what} is not here, and no member gives it ({error}): {_WHAT_HELPS[what]}"

@@ -80,6 +80,8 @@ def first_lines(
     """Yield what helps at the start; `run` is None while it is not known yet."""
     if run is not None and isinstance(run.data, TextSpec) and not run.data.pattern.startswith("{"):
         yield who_gets(run.data, private=private, shared=shared)
+    if run is not None and run.has_own_data:
+        yield "your data stays on this machine; others join with `murmura run THEIR_DATA --join INVITE`"
     yield "Ctrl-C saves a checkpoint and exits, and `murmura run` resumes; `murmura status --watch` shows more"
 
 

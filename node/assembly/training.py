@@ -25,7 +25,12 @@ from murmura.node.host.identity import verify_signature
 from murmura.node.modes import build_mode
 from murmura.node.run.export_options import check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
-from murmura.node.run.file_places import remember_model_folder, text_from_members, with_model_folder
+from murmura.node.run.file_places import (
+    TEXT,
+    remember_model_folder,
+    text_from_members,
+    with_model_folder,
+)
 from murmura.node.run.forecast import (
     check_fits,
     fitting_stages,
@@ -33,11 +38,12 @@ from murmura.node.run.forecast import (
     heap_target_bytes,
     room_for_activations,
 )
+from murmura.node.run.own_files import with_own_files
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Service
 from murmura.protocols.replies import Hello
-from murmura.protocols.run import HuggingFaceSpec, RunSpec, ScriptExpertsSpec
+from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec, ScriptExpertsSpec, TextSpec
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.calls import Caller
 from murmura.swarm.calls.endpoints import Endpoints
@@ -71,6 +77,7 @@ def build_services(node: Node) -> Iterable[Service]:
     folder = node.membership.folder
     run = with_model_folder(node.run, node.config.model, folder)
     remember_model_folder(run, folder)
+    run = with_own_files(run, node.config, folder)
     for line in start_lines(run, folder.parent):
         log.info("start: %s", line)
     files = _files_of(node, run.mode)
@@ -78,6 +85,7 @@ def build_services(node: Node) -> Iterable[Service]:
         context_of(node, run),
         fitting_stages=fitting_stages(run, node.config),
         fetch_weights=files.fetch_stage,
+        ended=files.end.wait,
     )
     if not run.security.verify:
         return (TrainingService(node, build_mode(context), files),)
@@ -138,10 +146,11 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
 
 
 def _options(node: Node) -> NodeOptions:
-    """Return what the volunteer wants, with the text that members send where there is none here."""
+    """Return the operator's options. A place that they do not allow gives way to that of downloads."""
     wanted = dataclasses.replace(options_of(node.config), new_epoch=node.new_epoch)
-    text = text_from_members(node.run, wanted, node.membership.folder)
-    return wanted if text is None else dataclasses.replace(wanted, data=str(text))
+    if refused_pattern(node.run, wanted) is None:
+        return wanted
+    return dataclasses.replace(wanted, data=str(node.membership.folder / TEXT))
 
 
 async def _founding(node: Node) -> bool:
@@ -160,7 +169,7 @@ class TrainingService:
         self._resources: Resources | None = None
         self.name = mode.name
         self._refused = ""
-        """Why the run's data is not read; nothing is done then."""
+        """Why the run's data is not read; the node then waits for the final model."""
         self._files = files or _files_of(node, mode.name)
         self._forecasts = forecasts(node.run)
         self._endpoints = Endpoints(
@@ -187,7 +196,11 @@ class TrainingService:
             log.error("does not train: %s", self._refused)
             node.life.needs_state(self.name, "waits for leave to read the run's text")
             task_status.started()
-            await trio.sleep_forever()
+            task_status = trio.TASK_STATUS_IGNORED
+            if not isinstance(node.run.data, TextSpec | OwnDataSpec):
+                await trio.sleep_forever()  # a classifier's shape depends on its data
+            await self._files.end.wait()
+            self._refused = ""
         node.life.needs_state(self.name, "starting to train")
         async with (
             open_resources(
@@ -266,7 +279,13 @@ class TrainingService:
         if problem := self._refused or self._files.problem:
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
-        if warnings := self._node.checkpoints.best.history.warnings:
+        history, run = self._node.checkpoints.best.history, self._node.run
+        # In gossip, averaging with a distant model raises the loss for a while.
+        if run.shares_steps and (
+            jump := history.jump_problem(has_owner=bool(run.security.owner_key))
+        ):
+            progress = dataclasses.replace(progress, problems=(*progress.problems, jump))
+        if warnings := history.warnings:
             progress = dataclasses.replace(progress, warnings=(*progress.warnings, *warnings))
         if progress.finished is None:
             at_end = progress.steps is not None and progress.step == progress.steps

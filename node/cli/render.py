@@ -50,6 +50,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         yield f"speed      {speed}"
     if (sample := section.get("sample")) is not None:
         yield f"sample     {sample['prompt']} | {sample['text']} (step {sample['step']:,})"
+    for line in section.get("own_data", ()):
+        yield f"data       {line}"
     for warning in section.get("warnings", ()):
         yield f"warning    {warning}"
     yield f"members    {', '.join(who_is_here(report))}{_skew(network)}"

@@ -47,6 +47,6 @@ def unit_of(run: RunSpec) -> Unit:
     if isinstance(data, ExamplesSpec) and data.training_sequences and run.has_examples:
         return Unit("tokens", data.training_tokens / data.training_sequences)
     if isinstance(data, OwnDataSpec) and data.sequence_tokens:
-        return float(data.sequence_tokens)
+        return Unit("tokens", data.sequence_tokens)
     context: int = getattr(run.model, "context", 0)
     return Unit("tokens", context) if context > 1 else Unit()

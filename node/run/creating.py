@@ -18,12 +18,14 @@ from murmura.node.run.file import run_from_plain
 from murmura.node.run.fitting import Fitter, Setup
 from murmura.node.run.forecast import Machine, usable_machine
 from murmura.node.run.length import Length
-from murmura.node.run.new import CONTEXT, new_run
-from murmura.node.run.new_tuned import new_tuned_run
+from murmura.node.run.new import CONTEXT, MUON_PASSES, PASSES, new_run
+from murmura.node.run.new_own import OwnData
+from murmura.node.run.new_tuned import TUNING_PASSES, new_tuned_run
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.schema import SchemaError, decode, default_of, encode
-from murmura.swarm.corpus.survey import Limits, Survey, survey
+from murmura.swarm.corpus.survey import Limits, Survey, format_for_members, survey
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.datasets.report import Report
 from murmura.swarm.files.weights import weights_digest
@@ -61,6 +63,7 @@ class Choices:
     answer_column: str = ""
     system_column: str = ""
     messages_column: str = ""
+    own: OwnData | None = None
 
     @property
     def length(self) -> Length:
@@ -86,20 +89,52 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
+    table = _without_defaults(found.data)
+    if choices.own:
+        usual = MUON_PASSES if model is None else TUNING_PASSES if has_weights else PASSES
+        table = _own_table(found, choices, choices.passes or usual)
+        found = dataclasses.replace(found, context=_context_for_members(found, limits))
     if model is None:
-        text = _write(found, choices)
+        text = _write(found, table, choices)
     else:
-        text = _write_tuned(found, model, has_weights, choices, say)
+        text = _write_tuned(found, table, model, has_weights, choices, say)
     run = run_from_plain(tomllib.loads(text), source="the new run")
     if len(run.canonical_bytes()) > RUN_BYTES_MAX:
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
     passes = run.training.steps * run.training.batch / found.data.training_sequences
+    passes = min(passes, table.get("passes_max", passes))
+    if choices.own and not choices.own.members:
+        say("Training starts at once (`murmura new PATH --own-data --members N` waits for others)")
     say(f"Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
     if isinstance(run.model, HuggingFaceSpec) and (
         warning := _warning(found, run.model, has_weights)
     ):
         say(f"Warning: {warning}")
     return text
+
+
+def _own_table(found: Survey, choices: Choices, passes: float) -> dict[str, Any]:
+    """Return a `[data]` table whose shared keys do not identify the founder's data."""
+    assert choices.own is not None
+    data = found.data
+    local = {
+        key: value for key, value in _without_defaults(data).items() if key in LocalFiles.LOCAL
+    }
+    optional = {
+        "held_out": choices.validation,
+        "fedprox": choices.own.fedprox,
+        "sequence_tokens": not found.corpus.is_bytes
+        and round(data.training_tokens / data.training_sequences),
+        "chat": _without_defaults(format_for_members(found)),
+    }
+    return {"kind": "own", **local, "passes_max": passes} | {k: v for k, v in optional.items() if v}
+
+
+def _context_for_members(found: Survey, limits: Limits) -> int:
+    """Leave room for longer examples than the founder's."""
+    if found.data.chat is None:
+        return limits.text
+    return min(limits.conversation, max(limits.text, 2 << found.context.bit_length()))
 
 
 def _warning(found: Survey, model: HuggingFaceSpec, has_weights: bool) -> str:
@@ -168,6 +203,7 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
 
 def _write_tuned(
     found: Survey,
+    table: dict[str, Any],
     model: HuggingFaceSpec,
     has_weights: bool,
     choices: Choices,
@@ -189,7 +225,7 @@ def _write_tuned(
     def write(setup: Setup, weights_sha256: str = "") -> str:
         spec = described(setup.rank, setup.stages > 0)
         return new_tuned_run(
-            *(choices.name, _without_defaults(found.data), ()),
+            *(choices.name, table, ()),
             dataclasses.replace(spec, base_bits=setup.base_bits or spec.base_bits),
             has_weights=has_weights,
             cores=cores_available(),
@@ -201,6 +237,7 @@ def _write_tuned(
             optimizer_bits=setup.optimizer_bits or 32,
             layers=setup.layers,
             weights_sha256=weights_sha256,
+            own=choices.own,
         )
 
     def run_of(setup: Setup) -> RunSpec:
@@ -214,7 +251,8 @@ def _write_tuned(
         stages=choices.stages,
     )
     try:
-        setup = Fitter(run_of, machines, has_weights).choose(wanted, say)
+        fitter = Fitter(run_of, machines, has_weights, may_split=not choices.own)
+        setup = fitter.choose(wanted, say)
         if setup.base_bits == 4:
             bitsandbytes()
         is_split = setup.stages and has_weights
@@ -223,9 +261,8 @@ def _write_tuned(
         raise ConfigError(str(error)) from error
 
 
-def _write(found: Survey, choices: Choices) -> str:
-    corpus, data = found.corpus, found.data
-    table, tokens = _without_defaults(data), data.training_tokens
+def _write(found: Survey, table: dict[str, Any], choices: Choices) -> str:
+    corpus, tokens = found.corpus, found.data.training_tokens
     if tokens <= found.context:
         raise ConfigError(
             f"{tokens} bytes of text are too few: a model needs more than {found.context}"
@@ -237,6 +274,7 @@ def _write(found: Survey, choices: Choices) -> str:
         context=found.context,
         validation_sequences=-(-int(corpus.validation["length"].sum()) // found.context),
         length=choices.length,
+        own=choices.own,
     )
 
 

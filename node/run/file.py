@@ -202,6 +202,10 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     pattern = getattr(spec.data, "pattern", None)
     if pattern is None or node_options.data or not node_options.train:
         return None
+    if not pattern and spec.has_own_data:
+        return (
+            "each member of this run brings its own data; pass yours with `murmura run --data PATH`"
+        )
     if not pattern:
         return "this run names no location for its data; pass it with `murmura run --data PATH`"
     if node_options.data_folders is None or is_within(pattern, node_options.data_folders):

@@ -52,6 +52,7 @@ class Fitter:
     run_of: Callable[[Setup], RunSpec]
     machines: Sequence[Machine]
     pretrained: bool
+    may_split: bool = True
 
     def choose(self, wanted: Setup, say: Callable[[str], None]) -> Setup:
         """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
@@ -121,7 +122,7 @@ class Fitter:
         assert isinstance(model, HuggingFaceSpec)
         free = Setup(rank=min(wanted.rank, _RANK), stages=wanted.stages)
         found = [None if besides else self._first(self._cheaper(free))]
-        if len(self.machines) == 1:
+        if self.may_split and len(self.machines) == 1:
             counts = range(max(2, wanted.stages + 1), min(model.layers, _STAGES_MAX) + 1)
             found.append(self._first(replace(wanted, stages=count) for count in counts))
             if besides is None and not any(found):

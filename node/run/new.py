@@ -15,11 +15,12 @@ from typing import Any, Final
 from murmura.node.run.length import AUTOMATIC, Length
 from murmura.node.run.length import FLOPS_PER_CORE as FLOPS_PER_CORE
 from murmura.node.run.length import HOURS as HOURS
+from murmura.node.run.new_own import OwnData
 from murmura.protocols.shown import duration, shown
 
 PASSES: Final = 20
 """Over the text: after that a small model only learns it by heart."""
-_MUON_PASSES: Final = 10
+MUON_PASSES: Final = 10
 """Muon overfits sooner: on 150 kB of text, 10 passes end at a loss of 1.553 and 20 at 1.566."""
 READ_PER_NUMBER: Final = 10
 """Letters that a model has to read for each of its numbers, or a smaller one learns more in the same time; half of what
@@ -71,7 +72,7 @@ def _tokens_for(size: Size, text_bytes: int, cores: int, length: Length) -> int:
     return length.in_tokens(
         per_pass=text_bytes,
         per_second=_tokens_per_second(size, cores),
-        usual_passes=_MUON_PASSES,
+        usual_passes=MUON_PASSES,
         least=STEPS_MIN * BATCH // 2 * CONTEXT,
     )
 
@@ -101,6 +102,7 @@ def new_run(
     context: int = CONTEXT,
     validation_sequences: int = BATCH,
     length: Length = AUTOMATIC,
+    own: OwnData | None = None,
 ) -> str:
     """Return the text of a run file.
 
@@ -112,12 +114,17 @@ def new_run(
     size = size_for(text_bytes, cores, length)
     tokens = _tokens_for(size, text_bytes, cores, length)
     batch = BATCH if tokens > _SHORT_RUN_TOKENS else BATCH // 2
-    steps = math.ceil(tokens / (batch * context))
-    work = work_keys(
-        data, batch, length.key(tokens, text_bytes), steps, tokens / _tokens_per_second(size, cores)
-    )
+    if own:  # the members' batches add up
+        batch //= 2
+    steps, seconds = math.ceil(tokens / (batch * context)), tokens / _tokens_per_second(size, cores)
+    work = work_keys(data, batch, length.key(tokens, text_bytes), steps, seconds)
+    codec = codec_key(size.parameters)
+    if own:
+        table = own.mode_table(steps, seconds, codec, pretrained=False)
+    else:
+        table = f"[collective]\n{recipe_key(data, 'pretraining')}\n{codec}\n"
     return f"""\
-{head_of(name, data, comments)}
+{head_of(name, data, comments, mode=own.mode if own else "collective")}
 [model]               # {size.parameters / 1e6:.1f} million parameters
 layers = {size.layers}
 width = {size.width}
@@ -126,21 +133,18 @@ context = {context}         # sequence length in bytes
 
 [training]
 {work}
-{evaluation_keys(max(10, steps // 40), batch, validation_sequences)}
+{evaluation_keys(max(10, steps // 40), batch, None if own else validation_sequences)}
 
 [optimizer]
 kind = "muon"
 lr = {muon_rate(size.width)}            # of the hidden matrices; the other rates are multiples of it
 {schedule_keys(min(100, steps // 30))}
 
-[collective]
-{recipe_key(data, "pretraining")}
-{codec_key(size.parameters)}
-"""
+{table}"""
 
 
 def work_keys(data: Mapping[str, Any], batch: int, length: str, steps: int, takes_s: float) -> str:
-    """Return the batch size and length. The earlier data kinds count steps, on each node."""
+    """Return the batch size and length. The other data kinds count steps, on each node."""
     if data.get("kind") != "examples":
         return f"batch = {batch}\nsteps = {steps}"
     return (
@@ -165,19 +169,26 @@ def schedule_keys(warmup_steps: int) -> str:
     return f'lr_min = 0.0\nschedule = "wsd"      # warmup, a constant rate, then linear decay\nwarmup_steps = {warmup_steps}'
 
 
-def evaluation_keys(every: int, batch: int, available: int) -> str:
-    """Return the keys of an evaluation that costs about a tenth of the training between two."""
-    if not available:
+def evaluation_keys(every: int, batch: int, available: int | None) -> str:
+    """Return the keys of an evaluation that costs about a tenth of the training between two.
+
+    Args:
+      available: validation sequences; None if each member has its own.
+    """
+    if available == 0:
         return "evaluate_every = 0    # there is no validation data"
-    samples = min(available, max(_EVALUATED_MIN, every * batch // 4))
+    samples, total = max(_EVALUATED_MIN, every * batch // 4), "each member's"
+    if available:
+        samples, total = min(available, samples), f"{available:,}"
     return (
         f"evaluate_every = {every}   # steps between evaluations of the validation loss\n"
-        f"evaluation_samples = {samples}   # of {available:,} validation sequences"
+        f"evaluation_samples = {samples}   # of {total} validation sequences"
     )
 
 
 _MODES: Final = {
     "collective": "each node trains a full copy of the model and periodically averages with its peers",
+    "gossip": "each node trains a full copy of the model and averages with its neighbours",
     "pipeline": "the model is split into stages, and each node hosts one",
 }
 

@@ -17,6 +17,7 @@ from murmura.node.run.new import (
     toml,
     work_keys,
 )
+from murmura.node.run.new_own import OwnData
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.models.footprint import trained_parameters, whole
 
@@ -50,6 +51,7 @@ def new_tuned_run(
     optimizer_bits: int = 32,
     layers: Sequence[int] = (),
     weights_sha256: str = "",
+    own: OwnData | None = None,
 ) -> str:
     """Return the text of a run file.
 
@@ -77,7 +79,14 @@ def new_tuned_run(
     steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
-    mode = "pipeline" if stages else "collective"
+    codec = codec_key(trained_parameters(model, whole(model)))
+    if stages:
+        mode, table = "pipeline", _pipeline(stages, batch, layers, weights_sha256)
+    elif own:
+        mode = own.mode
+        table = own.mode_table(steps, total / per_second, codec, pretrained=has_weights)
+    else:
+        mode, table = "collective", f"[collective]\n{recipe}\n{codec}\n"
     return f"""\
 {head_of(name, data, comments, mode=mode)}
 [model]               # {model.parameters / 1e6:,.1f} million parameters; {origin}
@@ -94,14 +103,14 @@ context = {model.context}         # longest sequence in tokens
 {_adapters(model)}
 [training]
 {work_keys(data, batch, length.key(total, tokens), steps, total / per_second)}
-{evaluation_keys(max(5, steps // 20), batch, validation_sequences)}
+{evaluation_keys(max(5, steps // 20), batch, None if own else validation_sequences)}
 
 [optimizer]
 lr = {_rate(model, steps) if has_weights else 1e-3:.2g}
 weight_decay = {0.01 if has_weights else 0.1}
 {schedule_keys(min(100, steps // 10))}
 {_EIGHT_BITS if optimizer_bits == 8 else ""}
-{_pipeline(stages, batch, layers, weights_sha256) if stages else _collective(model, recipe)}"""
+{table}"""
 
 
 def _rate(model: HuggingFaceSpec, steps: int) -> float:
@@ -125,14 +134,6 @@ base_bits = {model.base_bits}        # bits per frozen weight; 8 and 4 save memo
 rank = {model.lora.rank}
 alpha = {model.lora.alpha}
 targets = {toml(model.lora.targets)}
-"""
-
-
-def _collective(model: HuggingFaceSpec, recipe: str) -> str:
-    return f"""\
-[collective]
-{recipe}
-{codec_key(trained_parameters(model, whole(model)))}
 """
 
 

@@ -47,10 +47,9 @@ from murmura.protocols.collective.messages import (
 from murmura.protocols.collective.plan import (
     OuterRates,
     Plan,
-    Report,
     Share,
-    from_bytes_untrusted,
     member_name,
+    report_of,
     to_bytes,
 )
 from murmura.protocols.collective.planner import first_plan, next_plan
@@ -60,7 +59,6 @@ from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.workload import Workload
 from murmura.protocols.core import Received, Send
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 
 _RETRIES: Final = 2
@@ -305,7 +303,7 @@ class AdaptiveCollective(Collective):
             return [DropMean(0)]
         if len(event.group) > 1:
             self.workload.timed_round(event.now_s - self._begun_s)
-        reports = dict(zip(map(member_name, event.group), map(_report, event.notes), strict=True))
+        reports = dict(zip(map(member_name, event.group), map(report_of, event.notes), strict=True))
         self._outcome = next_plan(self.budget, self.plan, event.version, reports)
         return ()
 
@@ -457,11 +455,3 @@ class AdaptiveCollective(Collective):
             alone=not peers or self._misses >= _RETRIES,
             note=to_bytes(report),
         )
-
-
-def _report(note: bytes) -> Report:
-    """A malformed report counts as empty at every member. Its relay may be the one to blame."""
-    try:
-        return from_bytes_untrusted(Report, note)
-    except RemoteProtocolError:
-        return Report()

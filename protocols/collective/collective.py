@@ -113,6 +113,7 @@ class Collective:
       kept: `step` and `fragments` are of an earlier life, and worth keeping.
       verified: what was trained from another outer state than the one that we have is of no use: nobody could recompute it.
       halts: see `Divergence`.
+      has_data: without data a peer never trains, and is ready only with the run's final state.
       is_known: see `PeerProgress`.
       step: local steps behind the state that we begin with.
       fragments: the history of each fragment; None is that of the run's initial parameters.
@@ -129,6 +130,7 @@ class Collective:
         kept: bool = False,
         verified: bool = False,
         halts: bool = False,
+        has_data: bool = True,
         is_known: Callable[[PeerID], bool] = lambda peer: True,
         step: int = 0,
         fragments: Sequence[Fragment] | None = None,
@@ -138,7 +140,8 @@ class Collective:
         self._schedule = schedule
         self._rng = rng
         self._kept = kept
-        self._founds = founds
+        self._founds = founds and has_data
+        self._has_data = has_data
         self._verified = verified
         self.step = step
         self.fragments = list(fragments or (Fragment() for _ in range(schedule.fragments)))
@@ -456,7 +459,9 @@ class Collective:
             self._left = True
             return [Left()]
         if not self.ready and self.progress.settled:
-            self.ready = True
+            self.ready = self._has_data or self._has_final_state
+            if not self.ready:
+                self.progress.retry(now_s)
         if self._job is not None:
             return []
         if self.ready and not self._is_leaving:
@@ -467,6 +472,10 @@ class Collective:
             self._stopping.is_over = True
             return [Stopped()]
         return [job] if job is not None else []
+
+    @property
+    def _has_final_state(self) -> bool:
+        return any(fragment.version >= self._schedule.steps for fragment in self.fragments)
 
     def _follow_calls(self) -> None:
         """Called between two jobs, so that a peer that is nearly there trains that step too."""
@@ -489,7 +498,7 @@ class Collective:
                 return TakeOuter(index)
             if fragment.round == "arrived" and self._may_apply(fragment):
                 return self._apply(index)
-        if self._is_leaving or self.waits_for_peers or self.divergence.halted:
+        if self._is_leaving or self.waits_for_peers or self.divergence.halted or not self._has_data:
             return None
         if self._stopping.wanted and self.step < self._schedule.steps:
             return self._last_job() if now_s < self._stopping.gives_up_at_s else None

@@ -121,3 +121,11 @@ def from_bytes_untrusted(shape: type[T], raw: bytes) -> T:
         return decode(shape, unpack_untrusted(raw))
     except SchemaError as error:
         raise RemoteProtocolError(f"not a {shape.__name__}: {error}") from error
+
+
+def report_of(note: bytes) -> Report:
+    """A malformed report counts as empty at every member. Its relay may be the one to blame."""
+    try:
+        return from_bytes_untrusted(Report, note)
+    except RemoteProtocolError:
+        return Report()

@@ -115,6 +115,11 @@ class PeerProgress:
         self._state = "alone"
         self.wake_at_s = now_s + CONTACTS_WAIT_S
 
+    def retry(self, now_s: float) -> None:
+        """Ask again soon, as a peer without a state worth keeping."""
+        self._counts = False
+        self.doubt(now_s)
+
     def doubt(self, now_s: float) -> None:
         """Others may have gone on without us."""
         if self._state == "idle":

@@ -29,6 +29,7 @@ class CollectiveSpec:
 
     SHARES_STEPS: ClassVar[bool] = True
     CAN_START: ClassVar[bool] = True
+    KEEPS_DATA_LOCAL: ClassVar[bool] = True
     CAN_VERIFY: ClassVar[bool] = True
     ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe")
 
@@ -126,6 +127,11 @@ class CollectiveSpec:
             raise SchemaError(
                 "model.norm",
                 "has running statistics, which are not averaged: a run of mode collective has none",
+            )
+        if self.recipe and run.has_own_data:
+            raise SchemaError(
+                "collective.recipe",
+                "members cannot share the work on their own data: remove this key",
             )
         if self.recipe and not isinstance(run.data, ExamplesSpec | ScriptDataSpec):
             raise SchemaError("collective.recipe", "needs the data kind that `murmura new` writes")

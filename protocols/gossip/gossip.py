@@ -99,6 +99,8 @@ class Gossip:
       joins: that model is what the run began from, so others may have gone on: they are asked.
       averages: in that model.
       halts: see `Divergence`.
+      has_data: without data a peer never trains, and looks for a final model until it has one.
+      waits: the first batch strictly requires `neighbours_to_start`.
     """
 
     def __init__(
@@ -116,6 +118,8 @@ class Gossip:
         joins: bool = False,
         averages: int = 0,
         halts: bool = False,
+        has_data: bool = True,
+        waits: bool = False,
     ) -> None:
         self._own = own
         self._spec = spec
@@ -123,7 +127,9 @@ class Gossip:
         self._parts = len(layout.part_elements)
         self._rng = rng
         self._steps = steps
-        self._has_model = founds or (trained > 0 and not joins)
+        self._waits = waits
+        self._trained_min = 0 if has_data else steps or 0
+        self._has_model = (founds or (trained > 0 and not joins)) and trained >= self._trained_min
         self.neighbourhood = Neighbourhood(
             own, Topology(spec.neighbours, degree=spec.degree, seed=seed)
         )
@@ -202,6 +208,12 @@ class Gossip:
         return self._newcomer is not None
 
     @property
+    def waits_for_peers(self) -> int:
+        """How many neighbours are missing before the first batch."""
+        missing = self._spec.neighbours_to_start - len(self.neighbourhood.current)
+        return missing if self._waits and not self._may_begin() else 0
+
+    @property
     def waiting(self) -> int:
         """Models that wait to be averaged."""
         return self._inbox.total()
@@ -267,6 +279,7 @@ class Gossip:
             rng=self._rng,
             insist=insist,
             parameters=sum(self._layout.part_elements),
+            trained_min=self._trained_min,
         )
 
     def _start_on(
@@ -298,6 +311,9 @@ class Gossip:
             self._new_epoch()
             self._averages = offer.averages
             self._trained = max(self._trained, newcomer.trained)
+            self._since_snapshot = int(self.finished)
+        elif self._trained < self._trained_min:
+            self._newcomer = self._new_newcomer(now_s, insist=False)
         return self._next_job(now_s)
 
     def _new_epoch(self) -> None:
@@ -382,7 +398,7 @@ class Gossip:
             return TakeSnapshot(self._sequence + 1)
         if self.finished or self.divergence.halted:
             return None
-        return TrainBatch()
+        return None if self.waits_for_peers else TrainBatch()
 
     def _may_begin(self) -> bool:
         enough = len(self.neighbourhood.current) >= self._spec.neighbours_to_start

@@ -50,6 +50,7 @@ class Newcomer:
     Args:
       averages_wanted: a neighbour's model is a start when it has been averaged so often.
       insist: somebody's trained model is wanted, since our own has failed (non-finite again and again).
+      trained_min: only a model with this many batches will do.
     """
 
     def __init__(
@@ -61,10 +62,12 @@ class Newcomer:
         rng: random.Random,
         insist: bool = False,
         parameters: int = 0,
+        trained_min: int = 0,
     ) -> None:
+        self._trained_min = trained_min
         self._wait_s = offer_wait_s(parameters)
         self._layout = layout
-        self._averages_wanted = 0 if insist else averages_wanted
+        self._averages_wanted = 0 if insist or trained_min else averages_wanted
         self._rng = rng
         self._asked: set[PeerID] = set()
         """Ever. Who failed us is not asked again."""
@@ -132,7 +135,7 @@ class Newcomer:
         """How many batches are behind the model that we adopt, as neighbours claim: the lower median of all that offered
         one, so that one liar among several cannot end our training before it began."""
         claims = [offer.trained for offer in self._offers.values() if offer.root]
-        return statistics.median_low(claims) if claims else 0
+        return max(self._trained_min, statistics.median_low(claims or [0]))
 
     def _ask(self, now_s: float, neighbours: Collection[PeerID]) -> list[GossipEffect]:
         fresh = sorted(set(neighbours) - self._asked)
@@ -154,6 +157,7 @@ class Newcomer:
             for peer, offer in self._offers.items()
             if offer.root
             and offer.layout == self._layout
+            and offer.trained >= self._trained_min
             and offer.averages >= self._averages_wanted
         )
         if good:

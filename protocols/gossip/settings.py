@@ -16,6 +16,7 @@ class GossipSpec:
     """Gossip averaging with variance correction (arXiv:2404.04616): no rounds, and nobody waits for anybody."""
 
     CAN_START: ClassVar[bool] = True
+    KEEPS_DATA_LOCAL: ClassVar[bool] = True
     neighbours: Literal["random", "ring", "exponential", "full"] = "random"
     """With whom a peer exchanges models; both ends compute it from the run's seed (protocols.gossip.topology)."""
     degree: Annotated[int, Range(1, 64)] = 8

@@ -93,12 +93,22 @@ class ColumnsSpec:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SplitSpec:
+    """`[data.split]`: a sequence's own hash decides its split, so adding data moves no sequence."""
+
+    seed: Natural = 0
+    passage_bytes: Natural = 0
+    """For byte models, the size of the pieces that are assigned to a split; at least the context."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ExamplesSpec(DocumentsSpec):
     """A dataset of documents and conversations, trained in shuffled passes. `murmura new` writes it.
 
     The hash covers the examples and their given splits (`swarm.datasets.prepared`).
     """
 
+    ADDED: ClassVar[tuple[str, ...]] = ("split",)
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern",)
 
     kind: Literal["examples"]  # type: ignore[assignment]  # as above
@@ -122,6 +132,38 @@ class ExamplesSpec(DocumentsSpec):
     training_sequences: Natural = 0
     training_tokens: Natural = 0
     """The size of one pass, which converts `training.tokens` and `training.passes` to steps."""
+    split: SplitSpec | None = None
+    """Without it, the validation data is sampled from the dataset as a whole."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalFiles:
+    """Where a member's own data is and how it is read, with the keys of `ExamplesSpec`."""
+
+    LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "encoding", "subset", "column", "columns")
+
+    pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
+    encoding: CodePage = field(default="", compare=False)
+    subset: _Column = field(default="", compare=False)
+    column: _Column = field(default="", compare=False)
+    columns: ColumnsSpec | None = field(default=None, compare=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OwnDataSpec(LocalFiles):
+    """Each member trains on its own examples. Not a `TextSpec`, because members download those."""
+
+    kind: Literal["own"]
+    passes_max: Annotated[float, Range(1e-9, 1e6)] = 3.0
+    """A member with little data takes smaller batches, so that the run repeats it no more often."""
+    held_out: HeldOut | None = None
+    """Each member's validation share. By default it depends on the size of its data."""
+    fedprox: Annotated[float, Range(0.0, 1e6)] = 0.0
+    """The weight of the proximal term (mu in arXiv:1812.06127), which limits drift between averages."""
+    sequence_tokens: Natural = 0
+    """A typical sequence length, to show contributions in tokens; 0 takes the context."""
+    chat: ChatFormat | None = None
+    """Without it, conversations are skipped."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,5 +206,12 @@ class ScriptDataSpec:
 
 
 DataSpec: TypeAlias = (
-    TextSpec | DocumentsSpec | ChatsSpec | ExamplesSpec | ImagesSpec | DigitsSpec | ScriptDataSpec
+    TextSpec
+    | DocumentsSpec
+    | ChatsSpec
+    | ExamplesSpec
+    | ImagesSpec
+    | DigitsSpec
+    | ScriptDataSpec
+    | OwnDataSpec
 )

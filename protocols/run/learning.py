@@ -13,6 +13,7 @@ _CANNOT: Final = {
     "text": {*_OF_SAMPLES, "script"},
     "documents": {*_OF_SAMPLES, "script"},
     "examples": {*_OF_SAMPLES, "script"},
+    "own": {*_OF_SAMPLES, "script"},
     "chats": {*_OF_SAMPLES, "byte-transformer", "script"},
     "images": {*_OF_TEXT, "script"},
     "digits": {*_OF_TEXT, "script"},

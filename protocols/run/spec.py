@@ -13,7 +13,7 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
-from murmura.protocols.run.data import ChatsSpec, DataSpec, ExamplesSpec
+from murmura.protocols.run.data import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec
 from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
@@ -92,12 +92,26 @@ class RunSpec(_Common):
         has_chats = isinstance(self.data, ChatsSpec) or getattr(self.data, "chat", None)
         if has_chats and not isinstance(self.model, HuggingFaceSpec):
             raise SchemaError("model.kind", "must be 'huggingface' to learn from conversations")
+        if self.has_own_data:
+            self._check_own_data()
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)
         if self.start is not None:
             self._check_start(self.start)
         if self.security.verify and not getattr(self.table, "CAN_VERIFY", False):
             raise SchemaError("security.verify", f"a run of mode {self.mode} cannot be verified")
+
+    def _check_own_data(self) -> None:
+        if not getattr(self.table, "KEEPS_DATA_LOCAL", False):
+            raise SchemaError(
+                "mode",
+                f"must be collective or gossip for members' own data: a {self.mode} run sends"
+                " tokens or activations to other members",
+            )
+        if self.security.verify:
+            raise SchemaError(
+                "security.verify", "nobody can recompute an update on another member's own data"
+            )
 
     def _check_start(self, start: StartSpec) -> None:
         if not getattr(self.table, "CAN_START", False):
@@ -112,9 +126,14 @@ class RunSpec(_Common):
             )
 
     @property
+    def has_own_data(self) -> bool:
+        return isinstance(self.data, OwnDataSpec)
+
+    @property
     def has_examples(self) -> bool:
         """Rows of a batch are whole examples of varying length, not windows of one token stream."""
-        return isinstance(self.data, ExamplesSpec) and isinstance(self.model, HuggingFaceSpec)
+        is_dataset = isinstance(self.data, ExamplesSpec | OwnDataSpec)
+        return is_dataset and isinstance(self.model, HuggingFaceSpec)
 
     @property
     def evaluates_result(self) -> bool:
@@ -196,6 +215,8 @@ def _with_steps(run: _Common, stated: int | None) -> TrainingSpec:
     """Convert a length in tokens or passes to steps. The canonical form states both."""
     training, data = run.training, run.data
     key = "training.tokens" if training.tokens else "training.passes"
+    if isinstance(data, OwnDataSpec):
+        raise SchemaError(key, "members' own data differs in size: give the length as steps")
     if not (isinstance(data, ExamplesSpec) and data.training_sequences and data.training_tokens):
         raise SchemaError(key, "needs the [data] table that `murmura new` writes")
     sequences = training.passes * data.training_sequences or (

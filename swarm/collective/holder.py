@@ -26,6 +26,7 @@ from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run.quota import Quota
 from murmura.protocols.verification.probation import NAME_BYTES
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.method import OuterMethod
@@ -77,6 +78,7 @@ class Holder:
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
         self.spec = spec
+        self.quota: Quota | None = None
         self.training_seconds = 0.0
         """Wall time of this process's training steps, without evaluation."""
         self.fragments = Fragments(learner.hosted.layout, names)
@@ -124,7 +126,7 @@ class Holder:
 
     def weight(self, steps: float) -> float:
         """Return what an outer gradient counts, in which the core takes so many steps to be."""
-        return float(steps)
+        return steps * (self.quota.weight if self.quota else 1.0)
 
     def used(self, members: Sequence[PeerID], said: Sequence[float]) -> list[float]:
         """Return the weights with which these members' updates enter the mean."""

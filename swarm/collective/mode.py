@@ -30,6 +30,7 @@ from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
+from murmura.swarm.collective.own_data import OwnDataPeer
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
 from murmura.swarm.hosting.spool import SpooledTensors
@@ -81,6 +82,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return Holder(learner, self._spec, folder=self._context.folder, room_bytes=room_bytes)
 
         holder = await compute.run_own(build)
+        if (quota := holder.learner.quota) is not None:
+            holder.quota, holder.learner.anchor = quota, holder.outer.parameters
         resumed = self._kept = await self._resume(holder, resources)
 
         def load(tensors: Mapping[str, Tensor], step: int) -> None:
@@ -106,7 +109,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         self._own.new_epoch()
 
     def _open_peer(self, resources: Resources, model: Holder, *, founds: bool) -> CollectivePeer:
-        return (AdaptivePeer if self._spec.recipe else CollectivePeer)(
+        plain = OwnDataPeer if model.quota else CollectivePeer
+        return (AdaptivePeer if self._spec.recipe else plain)(
             self._context,
             resources,
             model,
@@ -126,6 +130,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
                 stopped=self._stopped,
             ),
             run_batch=self._run_batch,
+            has_data=self._has_data,
         )
 
     def _averager(self, resources: Resources, model: Holder) -> Averager:
@@ -240,8 +245,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     def _trained(self, trained: TrainedBatch) -> None:
         self._steps_trained += trained.finite
-        loss = trained.loss if trained.finite else None
-        self._pace.trained(trio.current_time(), loss, trained.samples)
+        self._pace.trained(trio.current_time(), trained.measured_loss, trained.samples)
 
     @property
     def _step(self) -> int | None:
@@ -253,7 +257,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return progress
         progress = dataclasses.replace(
             progress,
-            in_run=peer.core.ready,
+            in_run=progress.in_run and peer.core.ready,
             resting=peer.core.waits_for_peers > 0,
             problems=(*progress.problems, *self._missed()),
         )

@@ -134,9 +134,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         kept: bool,
         hooks: CollectiveHooks,
         run_batch: Callable[[Callable[[], Any]], Awaitable[Any]] | None = None,
+        has_data: bool = True,
     ) -> None:
         super().__init__(context, resources, hooks, run_batch=run_batch)
         self._holder = holder
+        self._has_data = has_data
         self._averager = averager
         run = context.run
         self._evaluated_at = holder.step
@@ -149,6 +151,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             kept=kept,
             verified=run.security.verify,
             halts=run_batch is None,
+            has_data=has_data,
             is_known=holder.is_used,
             step=holder.step,
             fragments=holder.kept(),
@@ -304,7 +307,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _finish(self) -> None:
         """Evaluate and save the run's result."""
         state = self._holder.base
-        if self._context.run.evaluates_result:
+        if self._has_data and self._context.run.evaluates_result:
             self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate, self._retain))
         await self._hooks.finished()
         self._final_state = state

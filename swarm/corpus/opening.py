@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import tempfile
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, Final, TypeAlias, cast
 
-from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.run import (
+    ChatsSpec,
+    DataSpec,
+    ExamplesSpec,
+    HuggingFaceSpec,
+    OwnDataSpec,
+    RunSpec,
+    TextSpec,
+)
 from murmura.swarm.chat.render import UnsupportedError
 from murmura.swarm.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
+from murmura.swarm.corpus.own import open_own
 from murmura.swarm.corpus.samplers import Batching, sampler_of
 from murmura.swarm.corpus.source import run_records
 from murmura.swarm.corpus.split import Corpus, split_store
@@ -40,25 +51,26 @@ def open_text(
       kept_in: this run's own directory, which caches the tokens for the next start.
     """
     data, model = run.data, run.model
-    assert isinstance(data, TextSpec)
+    assert isinstance(data, TextSpec | OwnDataSpec)
     if not isinstance(model, HuggingFaceSpec):
-        if isinstance(data, ExamplesSpec):
+        if isinstance(data, ExamplesSpec | OwnDataSpec):
             return _open_corpus(run, ByteEncoder(), path, kept_in)
         return read_run_text(data, path=path, memory_max_bytes=memory_max_bytes).data
     from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
     from murmura.swarm.huggingface.targets import check_targets
 
-    if isinstance(data, ExamplesSpec):
+    if isinstance(data, ExamplesSpec | OwnDataSpec):
         tokenizer = load_tokenizer(check_model(model))
         check_targets(model)
         return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in)
     return open_tokens(model, data, path=path, kept_in=kept_in)
 
 
-def open_sampler(text: RunText, data: TextSpec, batching: Batching) -> Sampler:
+def open_sampler(text: RunText, data: DataSpec, batching: Batching) -> Sampler:
     """Return the sampler that belongs to the data kind. Raises DataError."""
     if isinstance(text, Corpus):
         return sampler_of(text, batching)
+    assert isinstance(data, TextSpec)
     evaluated = -(-batching.evaluation_samples // batching.sequences)
     return Dataset(
         text,
@@ -75,15 +87,21 @@ def token_count(text: RunText) -> int:
 
 
 def _open_corpus(run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None) -> Corpus:
-    data = run.data
+    data, context = run.data, getattr(run.model, "context", 1)
+    if isinstance(data, OwnDataSpec):
+        return open_own(replace(data, pattern=path or data.pattern), encoder, context, kept_in)
     assert isinstance(data, ExamplesSpec)
     try:
-        store = _open_store(data, encoder, path, kept_in)
+        store = _open_store(data, encoder, path, kept_in, _cache_name(run, data))
     except OSError as error:
         raise DataError(f"cannot store the run's tokens: {error.strerror or error}") from error
-    context = getattr(run.model, "context", 1)
     corpus = split_store(
-        store, start=encoder.start, context=context, held_out=data.held_out, seed=run.seed
+        store,
+        start=encoder.start,
+        context=context,
+        held_out=data.held_out,
+        seed=run.seed,
+        stable=data.split,
     )
     if run.training.evaluate_every and not len(corpus.validation):
         raise DataError(
@@ -92,17 +110,30 @@ def _open_corpus(run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None
     return corpus
 
 
-def _open_store(data: ExamplesSpec, encoder: Encoder, path: str, kept_in: Path | None) -> Store:
+def _cache_name(run: RunSpec, data: ExamplesSpec) -> str:
+    """An amendment can replace the data. Earlier releases wrote the plain name."""
+    if not run.security.owner_key:
+        return _CACHE
+    return (
+        f"{_CACHE}-{hashlib.sha256((data.sha256 + data.tokens_sha256).encode()).hexdigest()[:16]}"
+    )
+
+
+def _open_store(
+    data: ExamplesSpec, encoder: Encoder, path: str, kept_in: Path | None, name: str
+) -> Store:
     if kept_in is None:
         with tempfile.TemporaryFile() as temporary:
             _tokenize(data, encoder, path, temporary)
             return Store(temporary, encoder.typecode)
-    cache = kept_in / _CACHE
+    cache = kept_in / name
     if not cache.exists():
         with replacing(cache) as raw:
             buffered = io.BufferedWriter(cast("io.RawIOBase", raw))
             _tokenize(data, encoder, path, buffered)
             buffered.detach()
+        for stale in set(kept_in.glob(f"{_CACHE}*")) - {cache}:
+            stale.unlink()
     with cache.open("rb") as file:
         return Store(file, encoder.typecode)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from murmura.protocols.run import ExamplesSpec, TextSpec
-from murmura.swarm.data.errors import DATA_SETTING, DataError
+from murmura.swarm.data.errors import DATA_SETTING, OWN_DATA_HINT, DataError
 from murmura.swarm.data.text import read_run_text
 from murmura.swarm.datasets.example import Record
 from murmura.swarm.datasets.prepared import line_of, read_prepared
@@ -37,7 +37,9 @@ def run_records(spec: ExamplesSpec, path: str = "") -> Iterator[Record]:
         found = "; ".join(line.strip() for line in report.lines())
         raise ExamplesMismatchError(
             f"the text at {place} is not what this run trains on: its hash is {digest.hexdigest()},"
-            f" expected {spec.sha256}; point {DATA_SETTING} at the run's text. Found here: {found}"
+            f" expected {spec.sha256}; point {DATA_SETTING} at the run's text. {OWN_DATA_HINT}."
+            " The run's owner can replace its text with `murmura amend --data PATH`."
+            f" Found here: {found}"
         )
 
 

@@ -8,19 +8,24 @@ from __future__ import annotations
 import hashlib
 import itertools
 import tempfile
-from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final
 
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.run.data import SKIP_MAX
 from murmura.swarm.chat.derive import derive_format, mismatch
-from murmura.swarm.chat.render import UnsupportedError, notes
+from murmura.swarm.chat.probes import TOOL_CALL
+from murmura.swarm.corpus.checking import Checker
 from murmura.swarm.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
-from murmura.swarm.corpus.split import Corpus, learns_within, split_store
+from murmura.swarm.corpus.split import (
+    Corpus,
+    choose_split,
+    split_store,
+    validation_share,
+)
 from murmura.swarm.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.datasets.example import Conversation, Record
@@ -32,9 +37,6 @@ from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_f
 _CONTEXT_MIN: Final = 8
 _VALIDATED_FROM: Final = 10
 """With fewer sequences, none can be spared for validation."""
-_VALIDATION_MIN: Final = 8
-_VALIDATION_MAX: Final = 1000
-"""Sequences to aim for, within a tenth of the data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +64,7 @@ def survey(
     *,
     held_out: float | None = None,
     chat_template: bool = True,
+    keep_split: bool = False,
 ) -> Survey:
     """Complete the `[data]` table that `options` begins, and fill the report. Raises DataError, OSError.
 
@@ -69,6 +72,7 @@ def survey(
       model: None for a built-in model.
       held_out: the validation share; None chooses it from the size of the dataset.
       chat_template: False joins prompts and answers without any markup.
+      keep_split: `options` is an existing run's, whose split must not change.
     """
     tokenizer = None if model is None else load_tokenizer(Path(model.folder))
     with (
@@ -82,7 +86,9 @@ def survey(
         if model is not None:
             data = replace(data, chat=_chat_format(tokenizer, spool, chat_template))
             encoder = TokenEncoder(model, tokenizer, data.chat)
-        checker = _Checker(encoder, tokenizer, data.chat, limits.conversation, report)
+        checker = Checker(
+            encoder, data.chat, limits.conversation, report, partial(mismatch, tokenizer)
+        )
         writer = StoreWriter(tokens)
         for index, record in enumerate(spool):
             writer.add(record, checker.encode(index, record))
@@ -91,25 +97,34 @@ def survey(
     checker.require_majority()
     context = limits.text if model is None else _context(store, len(encoder.start), limits)
 
-    def split(share: float) -> Corpus:
-        return split_store(store, start=encoder.start, context=context, held_out=share, seed=0)
-
+    cutting: dict[str, Any] = {"start": encoder.start, "context": context}
     if held_out is None:
-        count = len(split(0.0).training)
-        share = min(data.held_out, float(f"{_VALIDATION_MAX / count:.1g}"))
-        share = max(share, min(0.1, round(_VALIDATION_MIN / count, 2)))
-        held_out = share if count >= _VALIDATED_FROM else 0.0
-    corpus = split(held_out)
-    size = int(corpus.training["length"].sum())
+        count = len(split_store(store, **cutting, held_out=0.0, seed=0).training)
+        held_out = validation_share(count, data.held_out) if count >= _VALIDATED_FROM else 0.0
+    stable = data.split if keep_split else choose_split(store, **cutting, held_out=held_out)
+    corpus = split_store(store, **cutting, held_out=held_out, seed=0, stable=stable)
     data = replace(
         data,
-        training_tokens=size,
-        training_sequences=size // context if corpus.is_bytes else len(corpus.training),
+        training_tokens=int(corpus.training["length"].sum()),
+        training_sequences=corpus.pass_samples(context),
+        split=stable,
         held_out=held_out,
         skip=tuple(checker.skip),
         tokens_sha256=digest if model else "",
     )
     return Survey(data, context, corpus, tokenizer)
+
+
+def format_for_members(found: Survey) -> ChatFormat | None:
+    """Return a chat format that also covers conversations and tools that only other members have."""
+    chat = found.data.chat
+    if found.tokenizer is None or not found.tokenizer.chat_template:
+        return None
+    try:
+        complete = derive_format(found.tokenizer, [TOOL_CALL])
+    except DataError:
+        return chat
+    return replace(complete, template=chat.template) if chat else complete
 
 
 class _Spool:
@@ -146,64 +161,6 @@ def _chat_format(tokenizer: Any, spool: _Spool, chat_template: bool) -> ChatForm
     tokenizer.chat_template = plain_template_for(tokenizer, labels=chat_template)
     chat = derive_format(tokenizer, itertools.chain([first], conversations))
     return replace(chat, template="labelled" if chat_template else "bare")
-
-
-class _Checker:
-    """Encodes records, comparing each conversation with the template's own output."""
-
-    def __init__(
-        self, encoder: Encoder, tokenizer: Any, chat: ChatFormat | None, limit: int, report: Report
-    ) -> None:
-        self.skip: list[int] = []
-        self._encoder = encoder
-        self._tokenizer = tokenizer
-        self._chat = chat
-        self._limit = limit
-        self._report = report
-        self._matched = 0
-        self._first_problem = ""
-
-    def encode(self, index: int, record: Record) -> Sequence[array[int]]:
-        """Return nothing for a record that no peer will store."""
-        example = record.example
-        try:
-            sequences = self._encoder.encode(example)
-        except UnsupportedError as error:
-            self._reject(str(error), record)
-            return ()
-        if self._chat is not None and isinstance(example, Conversation):
-            if reason := mismatch(self._tokenizer, self._chat, example):
-                self._reject(reason, record)
-                self.skip.append(index)
-                if len(self.skip) > SKIP_MAX:
-                    raise self._refusal()
-                return ()
-            self._account(sequences, notes(self._chat, example), record.source)
-        self._matched += 1
-        return sequences
-
-    def require_majority(self) -> None:
-        if self._matched <= len(self.skip):
-            raise self._refusal()
-
-    def _account(self, sequences: Sequence[array[int]], changes: list[str], source: str) -> None:
-        limit = f"{self._limit} tokens (see `murmura new PATH --context N`)"
-        if not any(learns_within(tokens, self._limit) for tokens in sequences):
-            self._report.skip(f"no answer within {limit}", source)
-            return
-        if max(map(len, sequences)) > self._limit:
-            changes = [*changes, f"truncated to {limit}"]
-        for change in changes:
-            self._report.note(change, source)
-
-    def _reject(self, reason: str, record: Record) -> None:
-        self._report.skip(reason, record.source)
-        self._first_problem = self._first_problem or f"{record.source}: {reason}"
-
-    def _refusal(self) -> DataError:
-        return DataError(
-            f"the model's chat template cannot be applied to this dataset: {self._first_problem}"
-        )
 
 
 def _context(store: Store, start_tokens: int, limits: Limits) -> int:

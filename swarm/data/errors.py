@@ -7,6 +7,9 @@ from typing import Final
 MEMORY_SHARE: Final = 4
 """Text may take a half of what a node may take, and is there twice for a moment."""
 ENCODING_HINT: Final = "set its encoding with `murmura new PATH --encoding NAME > run.toml`"
+OWN_DATA_HINT: Final = (
+    "Members can bring different text to a run from `murmura new PATH --own-data`"
+)
 DATA_SETTING: Final = "the `data` setting (`murmura run --data PATH`)"
 """Many commands read data, so hints name a whole command and never a bare flag."""
 

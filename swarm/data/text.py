@@ -15,7 +15,13 @@ from typing import BinaryIO, Final
 
 from murmura.protocols.run import ChatsSpec, DocumentsSpec, TextSpec
 from murmura.swarm.data.documents import Documents, read_documents
-from murmura.swarm.data.errors import DATA_SETTING, MEMORY_SHARE, DataError, TooLargeError
+from murmura.swarm.data.errors import (
+    DATA_SETTING,
+    MEMORY_SHARE,
+    OWN_DATA_HINT,
+    DataError,
+    TooLargeError,
+)
 from murmura.swarm.data.places import files_of
 from murmura.swarm.data.places import is_within as is_within  # where callers have always found it
 
@@ -39,7 +45,7 @@ class DataMismatchError(DataError):
             f"the text at {where} ({files} files) is not what this run trains on: its hash is {found}, "
             f"expected {expected}; point {DATA_SETTING} at the run's text"
             + (", or use the Python version the run was made with" if "{stdlib}" in where else "")
-            + note
+            + f"{note}. {OWN_DATA_HINT}"
         )
         self.where = where
         self.expected = expected

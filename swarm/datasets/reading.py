@@ -8,7 +8,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from murmura.protocols.run.data import ExamplesSpec
+from murmura.protocols.run.data import ColumnsSpec, ExamplesSpec, LocalFiles
 from murmura.protocols.shown import shown
 from murmura.swarm.data.documents import ordered
 from murmura.swarm.data.errors import DATA_SETTING, DataError, UnreadableError
@@ -33,7 +33,7 @@ _PURPOSES: Final = {
 }
 
 
-def read_records(place: str, spec: ExamplesSpec, report: Report) -> Iterator[Record]:
+def read_records(place: str, spec: ExamplesSpec | LocalFiles, report: Report) -> Iterator[Record]:
     """Yield the records in an order that is the same on every machine. Raises DataError."""
     if not place.strip():
         raise DataError("empty pattern: pass a file, directory or glob")
@@ -82,10 +82,10 @@ def _files_to_read(
 
 
 class _Reader:
-    def __init__(self, parser: Parser, spec: ExamplesSpec, report: Report) -> None:
+    def __init__(self, parser: Parser, spec: ExamplesSpec | LocalFiles, report: Report) -> None:
         self._parser = parser
         self._encoding = spec.encoding
-        self._layouts = Layouts(spec.column, spec.columns)
+        self._layouts = Layouts(spec.column, spec.columns or ColumnsSpec())
         self._report = report
 
     def records(self, name: str, path: Path, split: Split, *, required: bool) -> Iterator[Record]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import logging
 import statistics
@@ -20,7 +21,7 @@ from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipHooks, GossipPeer
 from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Batches, Evaluation, Task
-from murmura.swarm.mode import ExportRefusedError, RunContext
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.models.classifier import peer_seed
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.part import Part
@@ -54,7 +55,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         )
 
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Models:
-        seed = peer_seed(self._run.seed, self._context.me)
+        run = self._run
+        seed = run.seed if run.has_own_data else peer_seed(run.seed, self._context.me)
         compute = resources.compute
         learner = await compute.run_own(
             self._build_learner, task, batches, seed, compute.device, compute.room_bytes
@@ -65,7 +67,9 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             learner.load(tensors, trained=step)
 
         await self._begin_from_start(resources, learner.state, load, wanted=not resumed)
-        return Models(learner, self._spec)
+        models = Models(learner, self._spec)
+        learner.anchor = models.base
+        return models
 
     def _open_peer(self, resources: Resources, model: Models, *, founds: bool) -> GossipPeer:
         return GossipPeer(
@@ -87,6 +91,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
                 failed=self._stop_if_out_of_memory,
             ),
             run_batch=self._run_batch,
+            has_data=self._has_data,
         )
 
     async def _stepped(self, resources: Resources) -> None:
@@ -96,7 +101,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     # --- how it goes ---
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
-        self._pace.trained(trio.current_time(), trained.loss if trained.finite else None)
+        self._pace.trained(trio.current_time(), trained.measured_loss, trained.samples)
         if evaluation is not None:
             self._evaluated(evaluation)
         if self._step == self._run.training.steps:
@@ -124,7 +129,13 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return _COMPLETE
         if self._peer.core.starting:
             return "a neighbour's model to start from"
+        if missing := self._peer.core.waits_for_peers:
+            return f"{missing} more peers to begin with"
         return None
+
+    def progress(self) -> Progress:
+        is_waiting = self._peer is not None and self._peer.core.waits_for_peers > 0
+        return dataclasses.replace(super().progress(), resting=is_waiting)
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()
@@ -184,7 +195,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         if options.get("best"):
             return await self._write_best(path, options)
         peer, models = self._peer, self._model
-        if peer is None or models is None:
+        if peer is None or models is None or not (self._has_data or peer.finished):
             raise ExportRefusedError("this node has not begun to train yet")
         vectors = [await peer.on_model(models.copy)]
         if vectors[0] is None:

@@ -123,6 +123,11 @@ class Models:
             self._forget(old)
 
     @property
+    def base(self) -> Tensor:
+        """Our model (n,) without the batches since the last push; updated in place."""
+        return self._base
+
+    @property
     def newest(self) -> Tensor | None:
         return self._snapshots.get(self._newest)
 

@@ -117,7 +117,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     """The shell of `protocols.gossip.gossip`.
 
     Args:
-      epoch, joins, averages: see `Gossip`.
+      epoch, joins, averages, has_data: see `Gossip`.
     """
 
     SERVICE = GOSSIP_SERVICE
@@ -138,9 +138,11 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         averages: int = 0,
         hooks: GossipHooks,
         run_batch: Callable[[Callable[[], Any]], Awaitable[Any]] | None = None,
+        has_data: bool = True,
     ) -> None:
         super().__init__(context, resources, hooks, run_batch=run_batch)
         self._models = models
+        self._has_data = has_data
         run = context.run
         self._deadlines = run.deadlines
         self.core = Gossip(
@@ -156,6 +158,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             joins=joins,
             averages=averages,
             halts=run_batch is None,
+            has_data=has_data,
+            waits=run.has_own_data,
         )
         self.divergence = self.core.divergence
         self._handles = itertools.count(1)
@@ -276,14 +280,16 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         return evaluation
 
     async def _adopt(self, vector: Tensor, trained: int) -> None:
-        self._hooks.evaluated(await self._compute.run_own(self._adopt_and_look, vector, trained))
+        if evaluation := await self._compute.run_own(self._adopt_and_look, vector, trained):
+            self._hooks.evaluated(evaluation)
         if self.core.finished:
             await self._hooks.stepped()  # no further step would save it
 
-    def _adopt_and_look(self, vector: Tensor, trained: int) -> Evaluation:
+    def _adopt_and_look(self, vector: Tensor, trained: int) -> Evaluation | None:
         """On the compute thread."""
         self._models.adopt(vector, trained)
-        return self._evaluate(writes=True)
+        can_evaluate = self._has_data and self._context.run.evaluates_result
+        return self._evaluate(writes=True) if can_evaluate else None
 
     async def _take_snapshot(self, sequence: int) -> None:
         vector = await self._compute.run_own(self._models.copy)
@@ -449,7 +455,10 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             self._driver.feed(ModelFailed(trio.current_time(), peer))
             return
         measured = await self._codec.run_own(self._models.measure, vector, None)
-        loss, own_loss = await self._compute.run_own(self._models.try_out, vector)
+        loss = own_loss = 0.0
+        # A model trained on other members' data may honestly be worse on ours than an untrained one.
+        if self._has_data and not self._context.run.has_own_data:
+            loss, own_loss = await self._compute.run_own(self._models.try_out, vector)
         handle = next(self._handles)
         self._models.received[handle] = ReceivedModel(peer, vector, measured)
         log.info("model fetched: peer=%s loss=%.3f own_loss=%.3f", peer, loss, own_loss)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, TurnsSpec
+from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
@@ -88,12 +88,12 @@ def save_folder(
     source = Path(model.folder)
     adapts = model.lora is not None and not merge
     _check_export(path, source, adapts=adapts)
-    if not dtype and isinstance(data, ExamplesSpec) and not adapts:
+    if not dtype and isinstance(data, ExamplesSpec | OwnDataSpec) and not adapts:
         dtype = stored_dtype(weight_files(source, model.files, partial=True))
     dtype = dtype or "float32"
     check_dtype(dtype)
     trained = None if adapts else TrainedModel(model, parameters)
-    chat = data.chat if isinstance(data, ExamplesSpec) else turns
+    chat = data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else turns
     stops, template = _trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
@@ -128,7 +128,7 @@ def _trained_format(
     template = ""
     if isinstance(chat, TurnsSpec) and not has_template(source):
         template = template_of(chat)
-    if chat is None and not isinstance(data, ExamplesSpec):
+    if chat is None and not isinstance(data, ExamplesSpec | OwnDataSpec):
         return {}, template
     tokenizer = load_tokenizer(source)
     if isinstance(chat, ChatFormat) and chat.template != "model":

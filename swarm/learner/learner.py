@@ -11,8 +11,9 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.hosting import finite
+from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run.quota import Quota
+from murmura.swarm.hosting import finite, spool
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.module import HostedModule
@@ -36,6 +37,10 @@ class TrainedBatch:
     """The time of its forward and backward passes; 0 if unknown."""
     samples: int | None = None
     """Its size, if that may differ from the run's batch size."""
+
+    @property
+    def measured_loss(self) -> float | None:
+        return self.loss if self.finite and self.samples != 0 else None
 
 
 class Learner:
@@ -62,6 +67,10 @@ class Learner:
         self.batches = batches
         self.trained = 0
         """Batches, also those before a roll-back: the position in the data and in the schedule."""
+        self.quota: Quota | None = None
+        """If set, it chooses each step's samples in place of `batches`."""
+        self.anchor: Tensor | None = None
+        """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
         self._writing = Turns()
         self.hosted = HostedModule(task.build(seed), run.optimizer, device=device)
         self._microbatches = Microbatches(run, self.hosted, task.at_once, room_bytes)
@@ -80,9 +89,15 @@ class Learner:
 
     def train_batch(self) -> TrainedBatch:
         """Learn from the next batch."""
-        batch = self.batches(self.trained)
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
-        trained = self._train(batch, rate)
+        if self.quota is None:
+            trained = self._train(self.batches(self.trained), rate)
+        elif positions := self.quota.positions(self.trained):
+            assert isinstance(self._task, TextTask)
+            trained = self._train(self._task.batch_at(positions), rate)
+            trained = replace(trained, samples=len(positions))
+        else:
+            trained = TrainedBatch(0.0, finite=True, samples=0)
         self.trained += 1
         return trained
 
@@ -106,6 +121,7 @@ class Learner:
         hosted, started_s = self.hosted, time.perf_counter()
         value, gradient = self._microbatches.retrying(lambda: self._differentiate(batch))
         gradient_s = time.perf_counter() - started_s
+        self._add_proximal_term(gradient)
         norm = finite.norm(gradient)
         if not (math.isfinite(value) and math.isfinite(norm)):
             hosted.reset_gradient()
@@ -119,6 +135,14 @@ class Learner:
             hosted.reset_gradient()
             return TrainedBatch(value, finite=False)
         return TrainedBatch(value, finite=True, gradient_s=gradient_s)
+
+    @torch.no_grad()
+    def _add_proximal_term(self, gradient: Tensor) -> None:
+        data = self._run.data
+        if isinstance(data, OwnDataSpec) and data.fedprox and self.anchor is not None:
+            for span in spool.spans(len(gradient)):
+                drift = self.flat[span] - self.anchor[span].to(self.flat)
+                gradient[span].add_(drift, alpha=data.fedprox)
 
     def _differentiate(self, batch: Batch) -> tuple[float, Tensor]:
         """Return the mean loss over a batch and its gradient (n,)."""

@@ -26,7 +26,7 @@ class Pace:
 
     def trained(self, now_s: float, loss: float | None, samples: int | None = None) -> None:
         """A batch is trained; None: its loss says nothing."""
-        self._sizes.append(samples or self._batch)
+        self._sizes.append(self._batch if samples is None else samples)
         if loss is not None:
             self.samples_trained += self._sizes[-1]
             self._losses.append(loss)

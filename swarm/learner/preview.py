@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Final, cast
 
 from torch import nn
 
-from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.run import (
+    ChatsSpec,
+    DataSpec,
+    ExamplesSpec,
+    HuggingFaceSpec,
+    OwnDataSpec,
+    RunSpec,
+    TextSpec,
+)
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.chat.render import render_prompt
@@ -32,7 +40,6 @@ _PROMPT_TOKENS: Final = 80
 def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
     """The module must be in evaluation mode."""
     data, model = run.data, run.model
-    assert isinstance(data, TextSpec)
     assert isinstance(model, LayeredModelSpec)
     tokens, is_chat = _validation_tokens(text, data)
     if not isinstance(model, HuggingFaceSpec):
@@ -40,7 +47,7 @@ def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
         return write_sample(TextModel(module, model.context, run.name, 0), beginning(piece))
     from murmura.swarm.huggingface.text_model import writer_of
 
-    chat = data.chat if is_chat and isinstance(data, ExamplesSpec) else None
+    chat = data.chat if is_chat and isinstance(data, ExamplesSpec | OwnDataSpec) else None
     turns = data.turns if isinstance(data, ChatsSpec) else None
     writer = writer_of(cast("CausalLm", module), Path(model.folder), chat=chat or turns)
     if not is_chat:
@@ -53,11 +60,12 @@ def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
     return write_sample(writer, _question(prompt, chat))
 
 
-def _validation_tokens(text: RunText, data: TextSpec) -> tuple[Sequence[int], bool]:
+def _validation_tokens(text: RunText, data: DataSpec) -> tuple[Sequence[int], bool]:
     """Return the start of the validation data, and whether it is a conversation."""
     if isinstance(text, Corpus):
         first = (text.validation if len(text.validation) else text.training)[0]
         return text.read(first), not first["is_text"]
+    assert isinstance(data, TextSpec)
     start = len(text) - int(len(text) * data.held_out)
     tokens = text[start : start + _QUESTION_WITHIN]
     if isinstance(data, ChatsSpec):  # the stream may start in the middle of a question

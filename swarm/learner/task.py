@@ -27,13 +27,16 @@ from murmura.protocols.run import (
     DigitsSpec,
     HuggingFaceSpec,
     ImagesSpec,
+    OwnDataSpec,
     RunSpec,
     TextSpec,
 )
 from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run.quota import Quota
 from murmura.swarm.chat.render import UnsupportedError
 from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
 from murmura.swarm.corpus.samplers import Batching, ExampleSampler, WindowSampler
+from murmura.swarm.corpus.split import Corpus
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images
@@ -124,7 +127,7 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
       kept_in: a folder for what need not be made again at the next start.
     """
     data = run.data
-    if isinstance(data, TextSpec):
+    if isinstance(data, TextSpec | OwnDataSpec):
         return TextTask(run, open_text(run, path=path, kept_in=kept_in))
     if isinstance(data, DigitsSpec):
         images = read_digits()
@@ -133,6 +136,17 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
     else:
         raise DataError("this run's data is a script's own: join it from that script")
     return ClassificationTask(run, standardised(images, held_out=data.held_out, seed=run.seed))
+
+
+def task_without_data(run: RunSpec) -> Task:
+    """Return a task that only builds the model of a run on text. Raises DataError."""
+    if isinstance(run.model, HuggingFaceSpec):
+        from murmura.swarm.huggingface.opening import check_model
+        from murmura.swarm.huggingface.targets import check_targets
+
+        check_model(run.model)
+        check_targets(run.model)
+    return TextTask(run, None)
 
 
 class ClassificationTask:
@@ -223,22 +237,35 @@ class ShuffledBatches:
 
 
 class TextTask:
-    """Text as bytes, or as tokens. It is not cut in partitions: each peer draws its own sequences from all of it."""
+    """Text as bytes, or as tokens. It is not cut in partitions: each peer draws its own sequences from all of it.
+
+    Without the text it can only build the model.
+    """
 
     partitions = 1
 
-    def __init__(self, run: RunSpec, text: RunText) -> None:
-        assert isinstance(run.data, TextSpec)
+    def __init__(self, run: RunSpec, text: RunText | None) -> None:
         if not isinstance(run.model, LayeredModelSpec):
             raise DataError(f"a model of kind {run.model.kind!r} cannot read text")
         self._run = run
         self._spec = run.model
-        self._text = text
+        self.text = text
         self._dataset = self._drawn_by(b"")
 
+    @property
+    def quota(self) -> Quota | None:
+        """The limit on training, if this is a member's own data."""
+        data = self._run.data
+        if not (isinstance(data, OwnDataSpec) and isinstance(self.text, Corpus)):
+            return None
+        return Quota(
+            self._run.training, self.text.pass_samples(self._spec.context), data.passes_max
+        )
+
     def _drawn_by(self, salt: bytes) -> Sampler:
+        if self.text is None:
+            return _NoSampler()
         digest = hashlib.sha256(_COUNTER.pack(self._run.seed, len(salt)) + salt).digest()
-        assert isinstance(self._run.data, TextSpec)
         batching = Batching(
             seed=int.from_bytes(digest[:8], "little") if salt else self._run.seed,
             context=self._spec.context,
@@ -246,7 +273,7 @@ class TextTask:
             microbatches=1,
             evaluation_samples=self._run.training.evaluation_samples,
         )
-        return open_sampler(self._text, self._run.data, batching)
+        return open_sampler(self.text, self._run.data, batching)
 
     @property
     def at_once(self) -> int | None:
@@ -263,7 +290,7 @@ class TextTask:
         return lambda index: self._batch_of(dataset.training_batch(index, 0))
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
-        """Return samples of the order that all peers share. For the data kind `examples`."""
+        """Return samples of the run's shuffled order. For the data kinds `examples` and `own`."""
         assert isinstance(self._dataset, ExampleSampler | WindowSampler)
         return self._batch_of(self._dataset.batch_at(positions))
 
@@ -282,9 +309,11 @@ class TextTask:
         return Evaluation(sum(loss * n for loss, n in losses) / sum(n for _, n in losses), None)
 
     def write(self, module: nn.Module) -> Sample | None:
+        if self.text is None:
+            return None
         module.eval()
         try:
-            return preview(self._run, self._text, module)
+            return preview(self._run, self.text, module)
         except (DataError, UnsupportedError) as error:  # training does not depend on a sample
             log.warning("no sample: %s", error)
             return None
@@ -302,6 +331,14 @@ class TextTask:
         if not (isinstance(model, HuggingFaceSpec) and self._run.has_examples):
             return Batch(*tensors_of(tokens))
         return ExampleBatch(*tensors_of(tokens), microbatch_tokens(model, None, on_cpu=True))
+
+
+class _NoSampler:
+    def training_batch(self, step: int, index: int) -> TokenBatch:
+        raise DataError("this node has no training data")
+
+    def held_out_batch(self, index: int) -> TokenBatch:
+        raise DataError("this node has no validation data")
 
 
 def _divided(batches: Iterator[Batch], split: Splitter | None, size: int | None) -> Iterator[Batch]:

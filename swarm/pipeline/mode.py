@@ -245,7 +245,7 @@ class PipelineMode:
                         self._start_problem,
                         self._vote_problem,
                         str(self._given_up or ""),
-                        self._data_problem,
+                        "" if self._complete else self._data_problem,
                         self._journal_problem,
                     ),
                 )

@@ -20,6 +20,7 @@ from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.run import OwnDataSpec, TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
@@ -32,7 +33,14 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.learner.share import DataShare, claim_of
-from murmura.swarm.learner.task import Batches, Evaluation, Task, open_task
+from murmura.swarm.learner.task import (
+    Batches,
+    Evaluation,
+    Task,
+    TextTask,
+    open_task,
+    task_without_data,
+)
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
@@ -41,6 +49,7 @@ from murmura.swarm.state.initial import InitialState, StartMisfitError
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.whole_model.out_of_memory import memory_problem
+from murmura.swarm.whole_model.own_data import adopt_own_data
 
 log = logging.getLogger(__name__)
 
@@ -109,6 +118,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._left = trio.Event()
         self._problem = ""
         """Why this node cannot train."""
+        self._has_data = True
+        """A node without it only fetches the final model, and members do not count on it."""
+        self._data_report: list[str] = []
         self._pace = Pace(context.run.training.batch)
         self._evaluation: Evaluation | None = None
         self._sample: dict[str, Any] | None = None
@@ -139,7 +151,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """Build the model on the device that the volunteer wants; on the compute thread. Raises DeviceError."""
         device = find_device(wanted)
         log.info("computes on %s", describe_device(device))
-        return Learner(self._run, task, batches, seed=seed, device=device, room_bytes=room_bytes)
+        learner = Learner(self._run, task, batches, seed=seed, device=device, room_bytes=room_bytes)
+        learner.quota = task.quota if isinstance(task, TextTask) else None
+        return learner
 
     # --- taking part ---
 
@@ -168,7 +182,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 nursery.start_soon(self._leave_when, resources.compute.interrupted)
             if not await self._prepare(resources, founds=founds):
                 task_status.started()
-                await trio.sleep_forever()
+                task_status = trio.TASK_STATUS_IGNORED
+                await self._prepare_without_data(resources)
             assert self._model is not None
             self._peer = self._open_peer(resources, self._model, founds=founds and not self._kept)
             self._kept = True
@@ -190,16 +205,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             return True
         self._context.life.needs_state(self.name, "reading the data")
         try:
-            task = await trio.to_thread.run_sync(
-                lambda: open_task(
-                    self._run, path=self._context.wishes.data, kept_in=self._context.folder
-                )
-            )
+            task = await self._open_task()
             share = self._share = DataShare(self._context.me, self._presence, task)
             if not founds:
                 with trio.move_on_after(_FIRST_LOOK_S):
                     await self._looked.wait()
             self._claim()
+            self._context.life.needs_state(self.name, "loading the model")
             self._model = await self._open_model(task, share.batches(), resources)
             if self._run.training.evaluate_every and self._step == self._run.first_step:
                 self._context.life.needs_state(self.name, "evaluating the initial model")
@@ -215,6 +227,31 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._model = None
             return False
         return True
+
+    async def _open_task(self) -> Task:
+        """Raises DataError."""
+        context, self._has_data = self._context, False
+        task = await trio.to_thread.run_sync(
+            lambda: open_task(self._run, path=context.wishes.data, kept_in=context.folder)
+        )
+        self._has_data = True
+        if self._run.has_own_data:
+            self._data_report = await adopt_own_data(task, context)
+        return task
+
+    async def _prepare_without_data(self, resources: Resources) -> None:
+        """Open the model once the run is over. Never returns if the node has another problem."""
+        if self._has_data or not isinstance(self._run.data, TextSpec | OwnDataSpec):
+            await trio.sleep_forever()
+        await self._context.ended()
+        self._context.life.needs_state(self.name, "fetching the final model")
+        try:
+            task = await trio.to_thread.run_sync(task_without_data, self._run)
+            self._context.life.needs_state(self.name, "loading the model")
+            self._model = await self._open_model(task, task.batches(0, salt=b""), resources)
+        except (DataError, DeviceError, StartMisfitError) as error:
+            self._problem = str(error)
+            await trio.sleep_forever()
 
     async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
         """Leave the run and show why, because a restart would fail again. False for other errors."""
@@ -315,7 +352,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._evaluation = evaluation
         if evaluation.sample is not None:
             self._sample = {"step": self._step, **encode(evaluation.sample)}
-            text = shown(evaluation.sample.text)
+            # Logs are often collected elsewhere.
+            text = "(private)" if self._run.has_own_data else shown(evaluation.sample.text)
             log.info("writes: step=%s loss=%.4g text=%s", self._step, evaluation.loss, text)
 
     def progress(self) -> Progress:
@@ -324,18 +362,19 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._peer.divergence.problem if self._peer is not None else "",
             self._evaluation.problem if self._evaluation and self._run_batch is None else "",
         )
+        finished = self._peer is not None and self._peer.finished
         problems = (
-            self._problem,
+            "" if finished and not self._has_data else self._problem,
             start and f"the checkpoint that the run begins from: {start}",
             *divergence,
         )
         halted = self._peer is not None and self._peer.divergence.halted
         return Progress(
-            in_run=self._peer is not None,
+            in_run=self._peer is not None and self._has_data,
             role="trains" if self._peer is not None and not self._problem else "",
             step=self._step,
             steps=self._run.training.steps,
-            finished=self._peer is not None and self._peer.finished,
+            finished=finished,
             loss=self._pace.loss,
             held_out_loss=self._evaluation.loss if self._evaluation else None,
             samples_per_second=self._pace.samples_per_second,
@@ -352,6 +391,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             "sample": self._sample,
             "partition": self._share.partition if self._share is not None else None,
             "data_problem": self._problem or None,
+            **({"own_data": self._data_report} if self._data_report else {}),
             "training_seconds": round(self._model.training_seconds, 4) if self._model else 0.0,
         }
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -13,7 +15,7 @@ from murmura.node.cli.commands.checkpoints import (
     export_last_run,
     merged_option,
 )
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NotRunningError
 from murmura.protocols.shown import shown
@@ -33,6 +35,11 @@ _SILENCE_S = 60.0
     is_flag=True,
     help="For gossip runs: write the mean of this node's model and its neighbours' newest models.",
 )
+@click.option(
+    "--personal",
+    is_flag=True,
+    help="If members have their own data: adapt the shared model to yours first, on this machine.",
+)
 @best_option
 @merged_option
 @dtype_option
@@ -44,6 +51,7 @@ def command(
     path: Path,
     checkpoint: bool,
     consensus: bool,
+    personal: bool,
     best: bool,
     merged: bool,
     dtype: str | None,
@@ -72,20 +80,18 @@ def command(
     }
     options = {name: value for name, value in flags.items() if value}
     places = {"state_dir": state_dir, "runtime_dir": runtime_dir, "config_file": config_file}
-    try:
-        with connect(**places) as client:
-            where = str(path.absolute())
-            answer = client.call_patiently("export", silence_s=_SILENCE_S, path=where, **options)
-    except NotRunningError:
-        if checkpoint or consensus:  # both need peers
-            raise
-        found = export_last_run(
-            path, merge=merged, best=best, dtype=dtype or "", also=folders, **places
+    if personal:
+        from murmura.node.cli.personal_export import export_personal  # loads torch
+        from murmura.node.host.config import load
+
+        config = load({}, config_file=Path(config_file) if config_file else None).config
+        source = {key: value for key, value in options.items() if key not in ("merged", "dtype")}
+        shared = partial(_export, options=source, folders=folders, places=places)
+        answer = export_personal(
+            path, paths_of(**places), config, shared, merge=merged, dtype=dtype or ""
         )
-        if found is None:
-            raise
-        answer = {"schema_version": 1, **found}
-        click.echo("no node is running; exported from the stored checkpoints", err=True)
+    else:
+        answer = _export(path, options, folders, places)
     for warning in answer.pop("warnings", ()):
         click.echo(shown(warning), err=True)
     start = answer.pop("start", None)
@@ -100,3 +106,24 @@ def command(
         click.echo(f"{path}: {facts}")
         if start is not None:
             click.echo(start_table(start))
+
+
+def _export(
+    path: Path, options: dict[str, Any], folders: tuple[Path, ...], places: dict[str, Any]
+) -> dict[str, Any]:
+    """Ask the running node, or read a stopped one's checkpoints. Raises NodeError."""
+    try:
+        with connect(**places) as client:
+            where = str(path.absolute())
+            return dict(
+                client.call_patiently("export", silence_s=_SILENCE_S, path=where, **options)
+            )
+    except NotRunningError:
+        if options.keys() & {"checkpoint", "consensus"}:  # both need peers
+            raise
+        merge, best, dtype = "merged" in options, "best" in options, options.get("dtype", "")
+        found = export_last_run(path, merge=merge, best=best, dtype=dtype, also=folders, **places)
+        if found is None:
+            raise
+        click.echo("no node is running; exported from the stored checkpoints", err=True)
+        return {"schema_version": 1, **found}

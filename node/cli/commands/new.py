@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import os
+import secrets
 from pathlib import Path
 from typing import Any
 
 import click
 
 from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, PeerIdType, text_options
+from murmura.node.run.new_own import OwnData
 from murmura.protocols.ids import PeerID
 
 
@@ -106,6 +108,28 @@ from murmura.protocols.ids import PeerID
     " a stage for each. Requires --model. [default: this machine's]",
 )
 @click.option(
+    "--own-data",
+    is_flag=True,
+    help="Each member trains on its own data, which stays on its machine; see `murmura help own-data`.",
+)
+@click.option(
+    "--members",
+    type=click.IntRange(1, 64),
+    metavar="N",
+    help="Wait for N members before training. Requires --own-data.",
+)
+@click.option(
+    "--mode",
+    type=click.Choice(["collective", "gossip"]),
+    help="How members average their models. Requires --own-data. [default: collective]",
+)
+@click.option(
+    "--fedprox",
+    type=FiniteRange(0.0, 1e6),
+    metavar="MU",
+    help="Pull each member toward the shared model, e.g. 0.01. Requires --own-data.",
+)
+@click.option(
     "--guests",
     is_flag=True,
     help="Restrict the run to an allowlist owned by this machine's node; see `murmura admit`.",
@@ -147,6 +171,17 @@ def command(
     given = {key: value for key, value in options.items() if value is not None}
     if len(given.keys() & {"tokens", "passes", "hours"}) > 1:
         raise click.UsageError("pass only one of --tokens, --passes and --hours")
+    own = {key: given.pop(key) for key in ("members", "mode", "fedprox") if key in given}
+    if given.pop("own_data"):
+        if options["stages"]:
+            raise click.UsageError(
+                "--own-data excludes pipelines, which send tokens to other members"
+            )
+        if options["validation"] == 0:
+            raise click.UsageError("--own-data needs validation data")
+        given["own"] = OwnData(**own)
+    elif own:
+        raise click.UsageError(f"--{min(own)} requires --own-data")
     security = _security(owner, no_owner=no_owner, guests=guests)
     click.echo(run_file_for(text, rank=lora or 0, **given) + security, nl=False)
 
@@ -256,6 +291,8 @@ def run_file_for(place: str, *, name: str = "", model: str = "", **options: Any)
     from murmura.node.run.creating import Choices, create_run_file
     from murmura.node.run.new import name_of
 
+    if options.get("own"):  # members see the name, so it must not come from a path
+        name = name or f"shared-{secrets.token_hex(3)}"
     name = name or name_of(str(Path(place).expanduser().absolute()))
     # The path is absolute because a service runs in another working directory.
     pattern = Path(data_on_disk(place, options.get("subset", ""))).expanduser().absolute()

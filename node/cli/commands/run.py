@@ -38,6 +38,15 @@ _SETTINGS = {
         "fetch_max_mb": ("MB", "Download limit for the run's model and text."),
         "data_folders": ("DIR", "Directory in which a run fetched from peers may read text."),
     },
+    "Your own data (see `murmura help own-data`)": {
+        "column": ("NAME", "Column of a table to read as plain text."),
+        "prompt_column": ("NAME", "Column with the user's message."),
+        "answer_column": ("NAME", "Column with the answer."),
+        "system_column": ("NAME", "Column with the system prompt."),
+        "messages_column": ("NAME", "Column with a list of messages."),
+        "subset": ("NAME", "Configuration of a dataset that has several."),
+        "encoding": ("NAME", "Encoding of non-Unicode files, e.g. cp1252."),
+    },
     "Compute": {
         "device": ("DEVICE", "Compute device: auto, cpu, cuda or cuda:N."),
         "threads": ("N", "Compute threads. [default: all cores but one]"),
@@ -64,6 +73,7 @@ _SETTINGS = {
         "checkpoint_every_s": ("SECONDS", "Minimum time between checkpoints."),
         "checkpoint_every_steps": ("N", "Save every N steps instead; use the same N on all nodes."),
         "checkpoints_kept": ("N", "Checkpoints to keep for each part of the model."),
+        "checkpoints_older_mb": ("MB", "Disk space for older checkpoints, kept at doubling ages."),
         "checkpoints_kept_days": ("DAYS", "Delete older checkpoints, except the newest."),
     },
     "Schedule and shutdown": {
@@ -144,7 +154,7 @@ def _own_copy(config: NodeConfig, text: str) -> str:
     from murmura.swarm.datasets.hub import locate
 
     try:
-        return locate(text, subset=written_data_key(config, "subset"))
+        return locate(text, subset=config.subset or written_data_key(config, "subset"))
     except DataError as error:
         if isinstance(error, SubsetError) and not config.run:
             raise ConfigError(
@@ -234,15 +244,17 @@ def command(
 
     TEXT is a file or directory to train on: this starts a run on it, or resumes that run (see
     `murmura new`). TEXT can also be a .toml run file. With --join or --run, it is your copy of
-    the run's text. With none of these, the node resumes its last run.
+    the run's text, or your own data if the run takes that. With none of these, the node resumes its last run.
 
     Settings can also come from the settings file or MURMURA_* environment variables; `murmura
     config show` lists them.
     """
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
     from murmura.node.run.last_run import RESTARTED, last_run_of, with_last_run
+    from murmura.node.run.own_files import reading_options
 
     effective = load(given, config_file=Path(config_file) if config_file else None)
+    reading_options(effective.config)
     if effective.config.model:
         from murmura.node.cli.commands.new import model_on_disk
 
@@ -263,6 +275,7 @@ def command(
         run = read_run_file(Path(effective.config.run).expanduser(), known=known)
         if not effective.config.join and is_file:
             effective = _unless_edited(effective, run, start_over=start_over)
+        reading_options(effective.config, run)
         check_wishes(run, options_of(effective.config))
         check_fits(run, effective.config)
     from murmura.node.assembly.daemon import run_daemon

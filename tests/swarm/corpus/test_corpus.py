@@ -7,6 +7,7 @@ import tomllib
 import pytest
 import torch
 
+from murmura.node.amendments.keys import default_key, security_table
 from murmura.node.cli.commands.new import kept_run_file, run_file_for
 from murmura.node.errors import ConfigError
 from murmura.node.run.file import read_run_file
@@ -162,4 +163,5 @@ def test_run_text_resumes_an_earlier_run_on_a_file_that_is_now_read_differently(
     assert read_run_file(kept).data.kind == "chats"
     write_rows(data, faq(9))
     changed = read_run_file(kept_run_file(str(data), kept.parent, model=str(base)))
-    assert changed == run_from_plain(tomllib.loads(run_file_for(str(data), model=str(base))))
+    text = run_file_for(str(data), model=str(base)) + security_table(default_key(tmp_path).peer_id)
+    assert changed == run_from_plain(tomllib.loads(text))

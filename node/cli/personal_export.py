@@ -1,0 +1,99 @@
+"""`murmura export --personal`. It trains in its own process, so a running node is not held up."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+import torch
+from safetensors.torch import load_file
+
+from murmura.node.amendments.store import Store
+from murmura.node.errors import NodeError
+from murmura.node.history.contributions import read_ledger
+from murmura.node.history.model_card import write_credits
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.paths import Paths
+from murmura.node.run.checkpoint_export import write_model
+from murmura.node.run.file import read_run_file
+from murmura.node.run.file_places import with_model_folder
+from murmura.node.run.forecast import room_for_activations
+from murmura.node.run.last_run import last_run_of
+from murmura.node.run.own_files import with_stored_files
+from murmura.protocols.run import RunSpec
+from murmura.protocols.validation import Validation
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import find_device
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.learner.personal import Personal, personalize
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from murmura.swarm.state.stored_model import StoredModel
+
+
+def export_personal(
+    path: Path,
+    paths: Paths,
+    config: NodeConfig,
+    export_shared: Callable[[Path], dict[str, Any]],
+    *,
+    merge: bool,
+    dtype: str,
+) -> dict[str, Any]:
+    """Adapt the model that `export_shared` writes, save it, and return facts about it. Raises NodeError."""
+    run, folder = _last_run(paths)
+    if not path.parent.is_dir():
+        raise NodeError(f"the directory {path.parent} does not exist")
+    if merge and not getattr(run.model, "lora", None):
+        raise NodeError("this run trains the whole model: there is nothing to merge")
+    with tempfile.TemporaryDirectory(dir=folder) as scratch:
+        file = Path(scratch, f"shared{PARAMETERS_SUFFIX}")
+        shared = export_shared(file)
+        personal = _adapt(run, file, folder, config)
+    about = {
+        "personal_steps": personal.best.step,
+        "shared_validation_loss": round(personal.shared_loss, 4),
+        "validation_loss": round(personal.best.loss, 4),
+    }
+    model = StoredModel(shared["step"], personal.parameters, about)
+    facts = write_model(path, run, model, merge=merge, dtype=dtype)
+    warnings = list(shared.get("warnings", ()))
+    warnings += write_credits(path, run, model.step, read_ledger(folder).entries)
+    if not personal.best.step:
+        warnings.append("adapting did not lower your validation loss, so this is the shared model")
+    return {"schema_version": 1, **facts, **about, "warnings": warnings}
+
+
+def _last_run(paths: Paths) -> tuple[RunSpec, Path]:
+    run_id = last_run_of(paths)
+    if run_id is None or not paths.kept_run(run_id).exists():
+        raise NodeError("this node has not taken part in a run")
+    folder = paths.run_dir(run_id)
+    original = with_model_folder(read_run_file(paths.kept_run(run_id)), "", folder)
+    if not original.has_own_data:
+        raise NodeError(
+            "all members of this run have the same data, so there is no personal model",
+            "`murmura new PATH --own-data` creates a run to which each member brings its own",
+        )
+    return with_stored_files(Store(folder, original).active().run, folder), folder
+
+
+def _adapt(run: RunSpec, file: Path, folder: Path, config: NodeConfig) -> Personal:
+    def show(result: Validation) -> None:
+        click.echo(f"adapting: step {result.step:,}, validation loss {result.loss:.4f}", err=True)
+
+    torch.set_num_threads(config.compute_threads)
+    try:
+        device, room = find_device(config.device), room_for_activations(run, config)
+        return personalize(
+            run, load_file(file), folder, device=device, room_bytes=room, evaluated=show
+        )
+    except (DataError, DeviceError) as error:
+        raise NodeError(str(error)) from error
+    except (MemoryError, torch.OutOfMemoryError) as error:
+        raise NodeError(
+            "there is not enough memory to adapt the model",
+            "`murmura stop` frees that of a running node",
+        ) from error

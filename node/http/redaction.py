@@ -1,0 +1,28 @@
+"""The status of a node with private data, as other machines may see it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+HIDDEN: Final = "(shown only on the node's machine)"
+_PUBLIC_TEXT: Final = frozenset(
+    {
+        *("peer_id", "name", "names", "version", "run_id", "mode", "owner", "summary", "unit"),
+        *("time", "started", "since", "alone_since", "state", "role", "waiting_for", "device"),
+        *("address", "addresses", "reachable", "relayed_peers", "line", "round", "part"),
+    }
+)
+"""Any other text may contain a path, a row or an error about one, also under keys added later."""
+_OMITTED: Final = ("sample", "own_data")
+
+
+def redacted(value: Any) -> Any:
+    """Keep the structure and the numbers, and only the text that is known to be harmless."""
+    if isinstance(value, dict):
+        return {
+            key: None if key in _OMITTED else item if key in _PUBLIC_TEXT else redacted(item)
+            for key, item in value.items()
+        }
+    if isinstance(value, list | tuple):
+        return [redacted(item) for item in value]
+    return HIDDEN if value and isinstance(value, str) else value

@@ -1,0 +1,69 @@
+"""Where a member's own data is and how it is read: from its settings, its last start or its run file."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.files import write_atomically
+from murmura.node.host.paths import KEPT_RUN
+from murmura.node.run.file import data_place
+from murmura.protocols.run import OwnDataSpec, RunSpec
+from murmura.protocols.run.data import LocalFiles
+from murmura.protocols.schema import SchemaError, decode, encode
+
+_FILE: Final = "own-files.json"
+_ROLES: Final = ("prompt", "answer", "system", "messages")
+
+
+def reading_options(config: NodeConfig, run: RunSpec | None = None) -> LocalFiles | None:
+    """Return the settings that say how files are read, if there are any. Raises ConfigError."""
+    table: dict[str, Any] = {key: getattr(config, key) for key in ("encoding", "subset", "column")}
+    columns = {role: getattr(config, f"{role}_column") for role in _ROLES}
+    if not any((table | columns).values()):
+        return None
+    if run is not None and not run.has_own_data:
+        raise ConfigError(
+            "this run's file defines its columns, subset and encoding",
+            "pass these options to `murmura new`; members choose their own only in a run from"
+            " `murmura new PATH --own-data`",
+        )
+    try:
+        return decode(LocalFiles, table | {"columns": columns})
+    except SchemaError as error:
+        raise ConfigError(str(error)) from error
+
+
+def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
+    """Return the run with this member's files, and store them for later. Raises NodeError."""
+    files, data = reading_options(config, run), run.data
+    if not isinstance(data, OwnDataSpec) or not (place := data_place(config) or data.pattern):
+        return run
+    place, stored = str(Path(place).expanduser().absolute()), _stored(folder)
+    has_run_file = bool(config.run) and Path(config.run).name != KEPT_RUN
+    if files is None and not has_run_file and stored.pattern == place:
+        files = stored
+    files = LocalFiles(**_keys(files or data) | {"pattern": place})
+    write_atomically(folder / _FILE, json.dumps(encode(files)).encode())
+    return replace(run, data=replace(data, **_keys(files)))
+
+
+def with_stored_files(run: RunSpec, folder: Path) -> RunSpec:
+    """Return the run with the files of the node's last start."""
+    assert isinstance(run.data, OwnDataSpec)
+    return replace(run, data=replace(run.data, **_keys(_stored(folder))))
+
+
+def _keys(files: LocalFiles) -> dict[str, Any]:
+    return {key: getattr(files, key) for key in LocalFiles.LOCAL}
+
+
+def _stored(folder: Path) -> LocalFiles:
+    try:
+        return decode(LocalFiles, json.loads((folder / _FILE).read_bytes()))
+    except (OSError, SchemaError, ValueError):
+        return LocalFiles()

@@ -1,0 +1,30 @@
+"""A peer with its own data. Batch sizes differ, so it reports its samples with each update."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from murmura.protocols.collective.events import BeginRound, CollectiveEvent, MeanArrived
+from murmura.protocols.collective.plan import Report, report_of, to_bytes
+from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.peer import CollectivePeer
+
+
+class OwnDataPeer(CollectivePeer):
+    _reported: dict[PeerID, float]
+    """With the newest mean of fragment 0. The ledger caps these at a full batch per step."""
+
+    async def _begin_round(self, wanted: BeginRound) -> None:
+        quota, steps = self._holder.quota, self.core.fragments[wanted.fragment].handed_in
+        assert quota is not None
+        report = Report(samples=len(quota.positions(self.core.step - steps, steps)))
+        await super()._begin_round(replace(wanted, note=to_bytes(report)))
+
+    def _dispatch(self, event: CollectiveEvent) -> None:
+        if isinstance(event, MeanArrived) and event.fragment == 0:
+            notes = zip(event.group, event.notes, strict=True)
+            self._reported = {peer: report_of(note).samples for peer, note in notes}
+        super()._dispatch(event)
+
+    def _accepted_samples(self) -> dict[PeerID, float]:
+        return self._reported

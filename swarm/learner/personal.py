@@ -1,0 +1,88 @@
+"""Adapt a shared model to one member's data, with early stopping on its validation loss."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.run import RunSpec
+from murmura.protocols.validation import Validation
+from murmura.swarm.corpus.opening import open_text
+from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.hosting import spool
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import TextTask
+
+_RATE_SCALES: Final = (0.1, 0.03)
+"""Of the run's peak rate. Each continues from the best model so far."""
+_PATIENCE: Final = 3
+_EVALUATIONS_PER_PASS: Final = 4
+_INTERVAL_MAX: Final = 100
+_EVALUATED_MAX: Final = 128
+
+
+@dataclass(frozen=True, slots=True)
+class Personal:
+    parameters: Mapping[str, Tensor]
+    shared_loss: float
+    best: Validation
+    """At step 0 if nothing improved on the shared model."""
+
+
+def personalize(
+    run: RunSpec,
+    shared: Mapping[str, Tensor],
+    folder: Path,
+    *,
+    device: str = "cpu",
+    room_bytes: int | None = None,
+    evaluated: Callable[[Validation], None] = lambda validation: None,
+) -> Personal:
+    """Train on the member's own data, at most as much as the run does. Raises DataError.
+
+    Args:
+      folder: the run's, which has the member's validation split.
+    """
+    task = _open_task(run, folder)
+    quota, batch = task.quota, run.training.batch
+    assert quota is not None
+    batches = task.batches(0, salt=b"")
+    learner = Learner(run, task, batches, seed=run.seed, device=device, room_bytes=room_bytes)
+    views = learner.hosted.layout.views
+    with torch.no_grad():
+        for name, view in views(learner.flat).items():
+            spool.copy_into(view, shared[name])
+    initial = best = Validation(0, learner.evaluate().loss)
+    evaluated(initial)
+    parameters, step = spool.clone(learner.flat, folder), 0
+    interval = min(_INTERVAL_MAX, max(1, quota.sequences // (batch * _EVALUATIONS_PER_PASS)))
+    for scale in _RATE_SCALES:
+        learner.replace_parameters(parameters)
+        failures = 0
+        while failures < _PATIENCE and step * batch < quota.samples:
+            for _ in range(interval):
+                positions = range(step * batch, (step + 1) * batch)
+                learner.train_samples(positions, progress=run.optimizer.warmup_steps, scale=scale)
+                step += 1
+            result = Validation(step, learner.evaluate().loss)
+            evaluated(result)
+            failures += 1
+            if result.loss < best.loss:
+                best, parameters, failures = result, spool.clone(learner.flat, folder), 0
+    return Personal(spool.SpooledTensors(views(parameters)), initial.loss, best)
+
+
+def _open_task(run: RunSpec, folder: Path) -> TextTask:
+    """Early stopping needs a steadier loss than the run's short evaluations give."""
+    corpus = open_text(run, kept_in=folder)
+    assert isinstance(corpus, Corpus)
+    validation = replace(corpus, training=corpus.validation)
+    samples = max(1, min(_EVALUATED_MAX, validation.pass_samples(getattr(run.model, "context", 1))))
+    return TextTask(
+        replace(run, training=replace(run.training, evaluation_samples=samples)), corpus
+    )

@@ -1,0 +1,40 @@
+"""What a node does after it has read its own data."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from murmura.swarm.corpus.own import record_validation
+from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.learner.task import Task, TextTask
+from murmura.swarm.mode import RunContext
+
+log = logging.getLogger(__name__)
+
+
+async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
+    """Drop losses that were measured on other data, and return the operator's report. Raises DataError."""
+    assert isinstance(task, TextTask)
+    corpus, quota = task.text, task.quota
+    assert isinstance(corpus, Corpus)
+    assert quota is not None
+    report = [
+        *corpus.report,
+        f"{corpus.training['length'].sum():,} tokens for training and"
+        f" {corpus.validation['length'].sum():,} for validation;"
+        f" {quota.samples / quota.sequences:.3g} passes in the whole run",
+    ]
+    try:
+        has_changed = await trio.to_thread.run_sync(record_validation, corpus, context.folder)
+    except OSError as error:
+        raise DataError(f"cannot record the validation split: {error.strerror}") from error
+    if has_changed:
+        report.append("The validation data has changed, so the best model is chosen anew")
+        context.keeper.best.rewind(-1)
+        await context.keeper.save_best()
+    for line in report:
+        log.info("own data: %s", line)
+    return report
