@@ -11,7 +11,6 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
-from murmura.node.amendments.store import Store
 from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NodeError
@@ -41,7 +40,7 @@ from murmura.swarm.state.checkpoint import (
     scan,
     verify,
 )
-from murmura.swarm.state.start import whole_starts
+from murmura.swarm.state.start import AMENDMENTS, whole_starts
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,9 +389,13 @@ def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
     try:
         raw = (folder / "run.msgpack").read_bytes()
         original = with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
-        return Store(folder, original).active().run
     except (OSError, RemoteProtocolError):
         return None
+    if not (folder / AMENDMENTS).exists():
+        return original
+    from murmura.node.amendments.store import Store  # loads cryptography
+
+    return Store(folder, original).active().run
 
 
 def _row(

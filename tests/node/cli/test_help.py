@@ -77,5 +77,7 @@ def test_run_lists_every_setting_once_under_a_heading(capsys: pytest.CaptureFixt
     assert run(["run", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
     listed = re.findall(r"(?m)^  (--[\w-]+)", text.partition("\nRun:\n")[2])
-    assert sorted(listed) == sorted([*map(flag_name, KEYS), "--config", "--new-epoch"])
+    assert sorted(listed) == sorted(
+        [*map(flag_name, KEYS), "--config", "--new-epoch", "--start-over"]
+    )
     assert "\nNetwork:\n  --listen MULTIADDR" in text
