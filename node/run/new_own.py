@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass
 from typing import Final
 
 _USUAL_MEMBERS: Final = 3
+_MOMENTUM: Final = 0.8
+"""Of a large group that trains from scratch. Measured only for three members."""
 _ROUNDS: Final = 120
 _LOCAL_STEPS_MIN: Final = 4
 _LOCAL_STEPS_MAX: Final = 30
@@ -38,7 +39,7 @@ independent_averages = 0
 correct = false       # all members start from the same weights
 variance_factor = 0   # honest models differ when their data does
 """
-        momentum = 0.0 if pretrained else 1 - 1 / math.sqrt(self.members or _USUAL_MEMBERS)
+        momentum = 0.0 if pretrained else _MOMENTUM * (1 - 1 / (self.members or _USUAL_MEMBERS))
         wait_s = min(600, max(20, round(4 * local_steps * step_s)))
         return f"""\
 [collective]
