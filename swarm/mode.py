@@ -237,5 +237,12 @@ class Judging(Protocol):
         ...
 
 
+@runtime_checkable
+class RemembersJudges(Protocol):
+    """A `Judging` mode that also knows the judges that are absent."""
+
+    def is_judge(self, peer: PeerID) -> bool: ...
+
+
 class ExportRefusedError(Exception):
     """There is nothing to export just now; the text says why."""

@@ -49,7 +49,14 @@ from murmura.swarm.calls import Caller
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import Activity
-from murmura.swarm.mode import ExportRefusedError, Judging, Mode, Progress, RunContext
+from murmura.swarm.mode import (
+    ExportRefusedError,
+    Judging,
+    Mode,
+    Progress,
+    RemembersJudges,
+    RunContext,
+)
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
@@ -93,6 +100,8 @@ def build_services(node: Node) -> Iterable[Service]:
     mode = build_mode(dataclasses.replace(context, proven=evidence.found))
     assert isinstance(mode, Judging)  # no other run is verified
     evidence.judges = mode.judges
+    if isinstance(mode, RemembersJudges):
+        evidence.is_judge = mode.is_judge
     return TrainingService(node, mode, files), evidence
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeAlias
 
 import trio
 
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.node.security.banning import Banning
+from murmura.protocols.bans import BANS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
@@ -36,7 +37,9 @@ ASK_EVERY_S: Final = 300.0
 ASKED_MAX: Final = 3
 ASK_S: Final = 10.0
 WEIGH_EVERY_S: Final = 10.0
-T = TypeVar("T")
+STRANGER_BANS_MAX: Final = BANS_MAX // 2
+"""With this many bans, keys that are no judges get no more: anybody can make such keys."""
+_Proofs: TypeAlias = dict[bytes, tuple[bytes, Proven]]
 _SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
 
 
@@ -55,6 +58,8 @@ class EvidenceService:
     name = EVIDENCE_SERVICE
     judges: Callable[[], Collection[PeerID]] = staticmethod(tuple)
     """Return the peers of the run whose verdicts count, as far as this node knows; set once its mode is there."""
+    is_judge: Callable[[PeerID], bool] = staticmethod(lambda peer: False)
+    """Tell whether the run's state makes a peer a judge, even if it is absent or banned."""
 
     def __init__(
         self,
@@ -73,9 +78,9 @@ class EvidenceService:
         self._run = run
         self._topic = key_of_run(run, EVIDENCE_SERVICE)
         self._banning = banning
-        self._known: dict[bytes, tuple[bytes, Proven]] = {}
+        self._known: _Proofs = {}
         """By hash, the oldest first."""
-        self._weighed: dict[bytes, tuple[bytes, Proven]] = {}
+        self._weighed: _Proofs = {}
         """By hash: judgements by too few judges. Whoever has just come knows hardly any of them."""
         self._publish, self._published = trio.open_memory_channel[bytes](KEPT_MAX)
         self._endpoints = Endpoints(
@@ -145,7 +150,7 @@ class EvidenceService:
 
     def _newest(self) -> Iterator[bytes]:
         room = ANSWER_BYTES_MAX
-        for raw, _ in reversed(self._known.values()):
+        for raw, _ in reversed(self._ranked(self._known)):
             room -= len(raw) + 8
             if room < 0:
                 return
@@ -174,11 +179,15 @@ class EvidenceService:
 
     def _weigh(self, raw: bytes, proven: Proven) -> bool:
         """Ban the liar when enough peers stand behind it; True when that is news here."""
-        if not proven.binds(self.judges(), self._voters(proven.liar)):
-            _keep(self._weighed, proven.proof, (raw, proven))
+        # A node that has found few members yet must not take those few for the whole run.
+        judges = {*self.judges(), *filter(self.is_judge, proven.members)}
+        binds = proven.binds(judges, self._voters(proven.liar))
+        if not binds or not self._has_room(proven):
+            self._keep(self._weighed, raw, proven)
             return False
         self._weighed.pop(proven.proof, None)
-        _keep(self._known, proven.proof, (raw, proven))
+        if self._adds_to_known(proven, judges):
+            self._keep(self._known, raw, proven)
         if proven.liar == self._host.peer_id:
             problem = f"the others ban this node: there is evidence that it {proven.reason}"
             self._banning.problem = problem
@@ -190,15 +199,35 @@ class EvidenceService:
             log.warning("a ban is not kept for the next start: %s", error)
             return True
 
+    def _involves_judge(self, proven: Proven, judges: Collection[PeerID]) -> bool:
+        """Tell whether a judge has signed it. Other evidence can be made in any quantity."""
+        signers = proven.voters or (proven.liar,)
+        return any(peer in judges or self.is_judge(peer) for peer in signers)
+
+    def _has_room(self, proven: Proven) -> bool:
+        matters = proven.liar == self._host.peer_id or self._involves_judge(proven, self.judges())
+        return matters or len(self._banning.live()) < STRANGER_BANS_MAX
+
+    def _adds_to_known(self, proven: Proven, judges: Collection[PeerID]) -> bool:
+        """Tell whether a joining node needs it: one contradiction suffices, or each judge's vote once."""
+        known = [other.voters for _, other in self._known.values() if other.liar == proven.liar]
+        if not all(known):
+            return False
+        return not proven.voters or bool(proven.voters.intersection(judges).difference(*known))
+
+    def _ranked(self, kept: _Proofs) -> list[tuple[bytes, Proven]]:
+        """Return the proofs by rising importance: strangers' first, then by age."""
+        judges = self.judges()
+        return sorted(kept.values(), key=lambda entry: self._involves_judge(entry[1], judges))
+
+    def _keep(self, kept: _Proofs, raw: bytes, proven: Proven) -> None:
+        kept[proven.proof] = raw, proven
+        if len(kept) > KEPT_MAX:
+            _, least = self._ranked(kept)[0]
+            del kept[least.proof]
+
     async def _weigh_again(self) -> None:
         while True:
             await trio.sleep(WEIGH_EVERY_S)
             for raw, proven in list(self._weighed.values()):
                 self._weigh(raw, proven)
-
-
-def _keep(kept: dict[bytes, T], proof: bytes, value: T) -> None:
-    """Keep the newest."""
-    kept[proof] = value
-    if len(kept) > KEPT_MAX:
-        del kept[next(iter(kept))]

@@ -112,10 +112,23 @@ class _Ended:
 
 
 class Averaging:
-    """The core of group averaging, for all keys of one peer."""
+    """The core of group averaging, for all keys of one peer.
 
-    def __init__(self, own: PeerID, spec: AveragingSpec, *, rng: random.Random) -> None:
+    Args:
+      bandwidth_max: no honest peer states more. One that does is left out of exchanges; clamping
+        its claim would make peers of different releases disagree on the parts.
+    """
+
+    def __init__(
+        self,
+        own: PeerID,
+        spec: AveragingSpec,
+        *,
+        rng: random.Random,
+        bandwidth_max: float = math.inf,
+    ) -> None:
         self._own = own
+        self._bandwidth_max = bandwidth_max
         self._spec = spec
         self.contacts = Contacts(own)
         self._meetings = Meetings(own, spec, self.contacts, rng, passed=self._passed)
@@ -423,6 +436,7 @@ class Averaging:
         want.round = Round(
             now_s, self._own, self._spec, form, peer, round_id,
             limit_s=self._limit_s(form.key), apart=self._quarrels.apart,
+            refused=[m.peer for m in form.members if m.bandwidth > self._bandwidth_max],
         )  # fmt: skip
         spread_s = min(form.spread_s, self._spec.gather_ceiling_s)
         if peer != self._own:

@@ -116,6 +116,8 @@ class FetchMean:
     digests: tuple[bytes, ...]
     holders: tuple[PeerID, ...]
     deadline_s: float
+    decided: bool = False
+    """A majority has accepted it. Otherwise it is one member's proposal."""
 
 
 @dataclass(frozen=True, slots=True)

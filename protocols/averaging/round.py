@@ -96,6 +96,7 @@ class Round:
     Args:
       limit_s: what an exchange may take.
       apart: with whom we do not try to exchange (`quarrels`).
+      refused: with whom we exchange in no attempt, except as a pair.
     """
 
     def __init__(
@@ -109,6 +110,7 @@ class Round:
         *,
         limit_s: float,
         apart: Collection[PeerID] = (),
+        refused: Collection[PeerID] = (),
     ) -> None:
         self.form = form
         self.meeting = meeting
@@ -120,6 +122,7 @@ class Round:
         self._own = self._index[own]
         self._quorum = len(self._peers) // 2 + 1
         self._apart = {self._index[peer] for peer in apart if peer in self._index}
+        self._refused = {self._index[peer] for peer in refused} - {self._own}
         self.begun_s: float | None = None
         self.entered_s = now_s
         """When the newest attempt began."""
@@ -265,7 +268,8 @@ class Round:
         if self._own not in begin.group or self.finished is not None:
             return []
         self._fetching = None
-        apart = self._apart.intersection(begin.group) if begin.attempt == 1 else ()
+        avoided = self._refused | self._apart if begin.attempt == 1 else self._refused
+        apart = avoided.intersection(begin.group)
         if apart and len(begin.group) > MEMBERS_TO_SPARE:
             return [effect for index in sorted(apart) for effect in self._in_trouble(now_s, index)]
         self._exchanging = begin.attempt
@@ -304,6 +308,7 @@ class Round:
                 result.digests,
                 tuple(self._peers[index] for index in usable),
                 self.limit_s,
+                decided=result == self._decided,
             )
         ]
 

@@ -6,11 +6,14 @@ Once the mean of an exchange is agreed on:
   2. A validator whose outcome is another one accuses, and names a chunk as it was handed in.
   3. Every judge recomputes that work and signs a verdict: whose own work is used already (`probation`) is one. More than half
      of those in the exchange, and in the run, decide, and their signatures are the evidence: against the accused, or against who
-     accused it falsely.
+     accused it falsely. A verdict covers the whole work, so a judge acquits only after comparing all of it: a cheater's friend
+     could otherwise obtain an acquittal by naming a correct chunk.
   4. After a liar is found, everybody recomputes the work of one other in the newest exchange: liars seldom come alone. The same
      happens in each of a run's first exchanges: nobody is known yet, all work counts, and a lie does most harm.
+  5. In the last exchange each judge is checked by so many others that one of them is honest.
 
-So nobody is ever found guilty for being slow, absent or badly connected: then there is no verdict.
+So nobody is ever found guilty for being slow, absent or badly connected: then there is no verdict. A member
+that prevents a check is only left out for a while (`suspensions`).
 
 | exchange | what is kept |
 |---|---|
@@ -40,6 +43,7 @@ from murmura.protocols.verification.events import (
     ForgetPlace,
     Found,
     MeanAgreed,
+    RoundEntered,
 )
 from murmura.protocols.verification.evidence import (
     GUILTY,
@@ -52,6 +56,7 @@ from murmura.protocols.verification.evidence import (
     verdict_matter,
 )
 from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict, sum_matter
+from murmura.protocols.verification.suspensions import Suspensions
 from murmura.protocols.verification.words import Word, digest, is_signed, sign
 
 REVEAL_S: Final = 10.0
@@ -96,8 +101,10 @@ class _Place:
     cases: dict[int, _Case] = field(default_factory=dict)
     said: list[Cast] = field(default_factory=list)
     """Our accusations and verdicts."""
-    checked: set[int] = field(default_factory=set)
-    """Whose work we have been asked to recompute."""
+    checked: set[tuple[int, PeerID | None]] = field(default_factory=set)
+    """Whose work we were asked to recompute, and by which accuser: each may have other inputs."""
+    settled: set[int] = field(default_factory=set)
+    """Whose work needs no further check."""
     right: set[int] = field(default_factory=set)
     """Of these, who had done it."""
     judges: frozenset[int] = field(init=False)
@@ -136,6 +143,9 @@ class Audit:
         """The newest of each peer of an exchange that does not count here yet."""
         self._waiting: deque[Check] = deque()
         self._checking: Check | None = None
+        self._target: PeerID | None = None
+        """The judge that is being checked; its exchange may be forgotten before the check ends."""
+        self.suspended = Suspensions()
         self.checks = 0
         """Of others' work, that were made."""
 
@@ -153,6 +163,9 @@ class Audit:
                 effects = self._agreed(event)
             case Received(now_s, peer, message):
                 effects = self._receive(now_s, peer, message)
+            case RoundEntered():
+                self.suspended.next_round()
+                effects = []
             case Checked():
                 effects = self._checked(event)
             case Tick(now_s):
@@ -229,7 +242,12 @@ class Audit:
             if summed.member in sums:
                 peer, matter = members[summed.member], sum_matter(place.name)
                 ours = sums[summed.member]
-                effects += self._compare(members[sender], peer, matter, ours, summed.word)
+                compared = self._compare(members[sender], peer, matter, ours, summed.word)
+                if any(isinstance(effect, Found) for effect in compared):
+                    # Judges that hold its other sum would contradict our verdict.
+                    place.settled.add(summed.member)
+                    place.right.discard(summed.member)
+                effects += compared
         if place.judges <= place.secrets.keys():
             self._draw(place)
         return effects
@@ -255,6 +273,14 @@ class Audit:
         silent = judges - secrets.keys()
         self._silent = {peer: left - 1 for peer, left in self._silent.items() if left > 1}
         self._silent |= dict.fromkeys((members[index] for index in silent), SILENT_ROUNDS)
+        for index in sorted(judges):
+            if place.own in judges and self.suspended.take_recheck(members[index]):
+                self._want_check(place, index)
+        if place.agreed.last:
+            self._check_next(place, place.order, count=(len(judges) - 1) // 2)
+            for kept, order in self._drawn():
+                self._check_next(kept, order)
+            return
         if place.agreed.young:
             self._check_next(place, place.order)
             return
@@ -269,15 +295,18 @@ class Audit:
     def _want_check(
         self, place: _Place, member: int, chunk: int | None = None, witness: PeerID | None = None
     ) -> None:
-        if member != place.own and member not in place.checked:
-            place.checked.add(member)
-            self._waiting.append(Check(place.name, member, chunk, witness))
+        if member != place.own and (member, witness) not in place.checked:
+            place.checked.add((member, witness))
+            self._waiting.append(Check(place.name, member, chunk, witness, whole=True))
 
     def _next_check(self) -> Effects:
         while self._checking is None and self._waiting:
             check = self._waiting.popleft()
-            if check.place in self._places:
+            place = self._places.get(check.place)
+            if place is not None and check.member not in place.settled:
                 self._checking = check
+                is_judge = check.member in place.judges
+                self._target = place.agreed.members[check.member] if is_judge else None
                 self.checks += 1
                 return [check]
         return []
@@ -286,22 +315,25 @@ class Audit:
         check, self._checking = self._checking, None
         if check is None or (check.place, check.member) != (event.place, event.member):
             raise LocalProtocolError("nobody asked for this check")
-        place = self._places.get(event.place)
-        if place is None:
+        place, member = self._places.get(event.place), event.member
+        unprovable = event.outcome == "withheld" or (event.outcome == "wrong" and place is None)
+        if unprovable and self._target is not None:
+            self.suspended.suspend(self._target)
+        if place is None or member in place.settled:
             return []
-        if event.outcome == "unknown":
-            place.checked.discard(event.member)  # an accusation that comes again is looked at again
+        if event.outcome == "unknown":  # it cost nothing, so a repeated accusation is tried again
+            place.checked.discard((member, check.witness))
+        if event.outcome not in ("right", "wrong"):
             return []
-        guilty, case = event.outcome == "wrong", place.cases.get(event.member)
-        if not guilty:
-            place.right.add(event.member)
-        accused = case is not None and bool(case.accusations)
-        effects: Effects = []
-        if guilty and not accused:
-            effects += self._accuse(event.now_s, place, event.member, event.chunk)
-        if guilty or accused:
-            effects += self._judge(event.now_s, place, event.member, guilty=guilty)
-        return effects
+        place.settled.add(member)
+        if event.outcome == "wrong":
+            # Even if it is accused already: that accuser may keep the false chunk from others.
+            accusation = self._accuse(event.now_s, place, member, event.chunk)
+            return [*accusation, *self._judge(event.now_s, place, member, guilty=True)]
+        place.right.add(member)
+        if member in place.cases and place.cases[member].accusations:
+            return self._judge(event.now_s, place, member, guilty=False)
+        return []
 
     def _accuse(self, now_s: float, place: _Place, member: int, chunk: int) -> Effects:
         said = place.reveal.words[member].said
@@ -402,16 +434,20 @@ class Audit:
 
     def _check_everybody(self) -> Effects:
         """A liar was found: each member recomputes somebody's work in the newest exchange that is drawn."""
-        places = self._places.values()
-        for place, order in [(p, p.order) for p in places if p.order is not None][-1:]:
+        for place, order in self._drawn()[-1:]:
             self._check_next(place, order)
         return []
 
-    def _check_next(self, place: _Place, order: Sequence[int]) -> None:
-        """Recompute the work of who follows us among the judges."""
+    def _drawn(self) -> list[tuple[_Place, list[int]]]:
+        return [(place, place.order) for place in self._places.values() if place.order is not None]
+
+    def _check_next(self, place: _Place, order: Sequence[int], *, count: int = 1) -> None:
+        """Recompute the work of the judges that follow us."""
         if place.own in place.judges:
-            judges = [index for index in order if index in place.judges]
-            self._want_check(place, next_in(judges, place.own))
+            judges, member = [index for index in order if index in place.judges], place.own
+            for _ in range(count):
+                member = next_in(judges, member)
+                self._want_check(place, member)
 
     # --- time ---
 

@@ -10,7 +10,22 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Evidence
 from murmura.protocols.verification.messages import Committed, Summed
 
+Outcome: TypeAlias = Literal["right", "wrong", "unclear", "withheld", "unknown"]
+"""Of a check. Only the first two lead to a verdict.
+
+- unclear: the difference may be rounding, or an input is missing that nobody has to keep any more.
+- withheld: the member did not provide an input that it must still have, and nobody else did.
+- unknown: nothing was recomputed, for lack of the initial state or the accused chunk.
+"""
+
 # --- events ---
+
+
+@dataclass(frozen=True, slots=True)
+class RoundEntered:
+    """We are in the group of a new round, which may yet fail."""
+
+    now_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +47,8 @@ class MeanAgreed:
     """As they were given to us."""
     young: bool = False
     """Nobody in the run is known for its work yet: everybody checks somebody."""
+    last: bool = False
+    """The run ends with it, so no later draw would catch a cheater."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,13 +58,12 @@ class Checked:
     now_s: float
     place: bytes
     member: int
-    outcome: Literal["right", "wrong", "unknown"]
-    """Unknown: what it handed in, or what it began with, is not to be had any more."""
+    outcome: Outcome
     chunk: int = 0
     """That is wrong."""
 
 
-AuditEvent: TypeAlias = Tick | Received | MeanAgreed | Checked
+AuditEvent: TypeAlias = Tick | Received | RoundEntered | MeanAgreed | Checked
 
 # --- effects ---
 
@@ -62,6 +78,8 @@ class Check:
     """Compare this one alone; None: all."""
     witness: PeerID | None = None
     """Who has that chunk as it was handed in."""
+    whole: bool = False
+    """Unless that chunk is wrong or missing, compare all others too."""
 
 
 @dataclass(frozen=True, slots=True)

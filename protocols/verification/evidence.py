@@ -88,6 +88,8 @@ class Proven:
     """Hash of the evidence."""
     voters: frozenset[PeerID] = frozenset()
     """Members that have judged; nobody where the liar's own signatures are enough."""
+    members: frozenset[PeerID] = frozenset()
+    """Of the exchange that was judged."""
 
     def binds(self, judges: Collection[PeerID], more: Iterable[PeerID] = ()) -> bool:
         """Tell whether enough peers stand behind it.
@@ -153,12 +155,12 @@ def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes)
     judges = frozenset(members[index] for index in voters)
     if charge is None:
         reason = "did not compute what it gave to the others"
-        return Proven(members[found.accused], reason, proof, judges)
+        return Proven(members[found.accused], reason, proof, judges, frozenset(members))
     accuser = members[charge.accuser]
     accused_of = Word(charge.chunk, charge.signature)
     if not is_signed(accused_of, accuser, run, charge_matter(word.said), verify):
         raise RemoteProtocolError("an accusation that its member has not signed")
-    return Proven(accuser, "accused a peer falsely", proof, judges)
+    return Proven(accuser, "accused a peer falsely", proof, judges, frozenset(members))
 
 
 def verdict_matter(committed: bytes) -> bytes:

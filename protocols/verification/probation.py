@@ -36,6 +36,10 @@ class Worked:
         """Tell whether a peer's work is used: when it has been in half as many averages as the one that was in most."""
         return self.averages.get(member, 0) >= max(self.averages.values(), default=0) // 2
 
+    def is_judge(self, member: bytes) -> bool:
+        """Tell whether a peer's verdicts count. Nobody's do before this node has a state."""
+        return member in self.averages and self.is_used(member)
+
     def is_young(self, probation: int) -> bool:
         """Tell whether nobody has been in as many averages as a newcomer's work waits for."""
         return max(self.averages.values(), default=0) < probation

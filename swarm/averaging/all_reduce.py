@@ -10,6 +10,7 @@ encoded, summed and hashed on the codec thread.
 from __future__ import annotations
 
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -62,7 +63,7 @@ from murmura.swarm.averaging.exchange import (
     fetch_mean,
     layout_of,
 )
-from murmura.swarm.averaging.notary import Notary
+from murmura.swarm.averaging.notary import Notary, OwnUpdate
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
@@ -133,6 +134,7 @@ class _Wanted:
 
     vector: Tensor
     version: int
+    weight: float
     values: Tensor | None
     """(n,) float32, memory for the mean of the first exchange. A further one has its own: the first may still be needed."""
     done: trio.Event = field(default_factory=trio.Event)
@@ -162,6 +164,8 @@ class Averager:
       clips: peers far from most others count as if they were nearer (`swarm.averaging.clipping`); the same at all peers.
       notary: has members sign what they hand in; all peers of the run have one, or none.
       bandwidth: asked before each round: bytes per second of our line; members with a slow one reduce smaller parts. 0: not known, then parts are equal.
+        With a notary we always state 0, so no member of our exchanges can claim a larger part.
+      bandwidth_max: members that state more are left out.
       look: told that peers are wanted: look in the directory, and give them to `found`.
       compact: a large mean may be returned as `Averaged.encoded`, to save memory.
     """
@@ -179,11 +183,12 @@ class Averager:
         rng: random.Random,
         look: Callable[[], None] = lambda: None,
         bandwidth: Callable[[], float] = lambda: 0.0,
+        bandwidth_max: float = math.inf,
         chunk_elements: int = CHUNK_ELEMENTS,
         compact: bool = False,
     ) -> None:
         spec = spec or AveragingSpec()
-        self.core = Averaging(me, spec, rng=rng)
+        self.core = Averaging(me, spec, rng=rng, bandwidth_max=bandwidth_max)
         self._me = me
         self._caller = caller
         self._look = look
@@ -285,7 +290,9 @@ class Averager:
         if not await tools.codec_thread.run_own(lambda: all(map(is_finite, spool.blocks(vector)))):
             raise NotFiniteError(version)
         layout = layout_of(vector.numel(), tools.codec, tools.chunk_elements, common=common)
-        wanted = self._wanted[key] = _Wanted(vector.detach(), version, self._usable(spare, vector))
+        wanted = self._wanted[key] = _Wanted(
+            vector.detach(), version, weight, self._usable(spare, vector)
+        )
         try:
             now_s = trio.current_time()
             expected_s = _DIAL_S + 2 * vector.nbytes / _SLOW_BYTES_PER_S
@@ -300,7 +307,7 @@ class Averager:
                     version,
                     layout,
                     float(weight),
-                    self._bandwidth(),
+                    self._bandwidth() if tools.notary is None else 0.0,
                     expected_s,
                     note,
                     slowest_s=wire_bytes / _SLOW_BYTES_PER_S,
@@ -428,9 +435,11 @@ class Averager:
         await self._ready(held, effect.round_id, mean)
 
     async def _fetch(self, held: _Held, effect: FetchMean) -> None:
-        elements = self._wanted[effect.key].vector.numel()
+        wanted, own = self._wanted[effect.key], None
+        if self._tools.notary is not None and not effect.decided:
+            own = OwnUpdate(wanted.vector, wanted.weight, effect.members)
         try:
-            mean = await fetch_mean(self._tools, effect, elements, held.count)
+            mean = await fetch_mean(self._tools, effect, len(wanted.vector), held.count, own)
         except ExchangeFailedError as error:
             log.info("mean not fetched: key=%s version=%d %s", effect.key, effect.version, error)
             self._failed(effect, error.peer)
@@ -518,7 +527,7 @@ class Averager:
                 incoming.timeout.deadline += self._tools.stall_s  # it waits for the slowest member
                 return Answer(*await exchange.answer(incoming.peer, call, incoming.tensors))
             case MeanCall():
-                return Answer(None, self._chunk_of_mean(call))
+                return self._chunk_of_mean(call)
             case _:
                 assert_never(call)
 
@@ -538,14 +547,14 @@ class Averager:
                 await self._changed.wait()
         raise Refusal("busy", "this exchange has not begun here")
 
-    def _chunk_of_mean(self, call: MeanCall) -> tuple[Any, ...]:
+    def _chunk_of_mean(self, call: MeanCall) -> Answer:
         held = self._held.get(call.round_id)
         mean = held.mean if held is not None else None
         if mean is None or mean.exchange != call.exchange:
             raise Refusal("not-here", "this peer does not hold that mean")
         if call.part >= len(mean.chunks) or call.chunk >= len(mean.chunks[call.part]):
             raise RemoteProtocolError("there is no such chunk")
-        return mean.chunks[call.part][call.chunk]
+        return Answer(mean.signatures.get(call.part), mean.chunks[call.part][call.chunk])
 
 
 def _shown(last: Averaged | None) -> dict[str, Any] | None:

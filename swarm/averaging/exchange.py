@@ -15,7 +15,7 @@ import hashlib
 import itertools
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
@@ -30,7 +30,7 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.averaging.codecs import Codec, codec_of_means, decode_untrusted
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
-from murmura.swarm.averaging.notary import Notary, NotCommittedError, Promise
+from murmura.swarm.averaging.notary import Notary, NotCommittedError, OwnUpdate, Promise
 from murmura.swarm.averaging.parts import chunk_spans, part_spans
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Refusal, WireTensor
 from murmura.swarm.calls.channel import allocate, recycle
@@ -73,6 +73,8 @@ class Mean:
     """(n,) float32. With a direct codec `chunks` share its memory: it must not change while others may ask."""
     chunks: tuple[tuple[Chunk, ...], ...]
     """Encoded, by part."""
+    signatures: Mapping[int, bytes] = field(default_factory=dict)
+    """Of each part's owner, in a verified run."""
 
 
 @dataclass(slots=True)
@@ -245,7 +247,8 @@ class Exchange:
         values = (
             self._cut.encoded(self._tools.codec, chunks) if self._values is None else self._values
         )
-        return Mean(self.effect.exchange, digests, values, chunks)
+        signatures = self._signatures if self._promise is not None else {}
+        return Mean(self.effect.exchange, digests, values, chunks, signatures)
 
     async def _commit(self) -> None:
         """Sign what we will send, and know what the others have signed, before anything is sent. Raises ExchangeFailedError."""
@@ -451,15 +454,24 @@ class _BadChunkError(Exception):
         self.reason = reason
 
 
-async def fetch_mean(tools: Tools, effect: FetchMean, elements: int, count: Bytes) -> Mean:
-    """Get a finished mean from those who hold it, one after the other. Raises ExchangeFailedError, naming the last."""
+async def fetch_mean(
+    tools: Tools, effect: FetchMean, elements: int, count: Bytes, own: OwnUpdate | None = None
+) -> Mean:
+    """Get a finished mean from those who hold it, one after the other. Raises ExchangeFailedError, naming the last.
+
+    Args:
+      own: a mean that is far from it is refused.
+    """
     cut = Cut(effect, elements, tools)
     failure: ExchangeFailedError | None = None
     for holder in effect.holders:
         pace = tools.pace(sum(map(len, cut.chunks)), effect.deadline_s)
         try:
             with trio.move_on_after(effect.deadline_s), pace.scope:
-                return await _fetch_from(tools, effect, cut, holder, count, pace)
+                mean = await _fetch_from(tools, effect, cut, holder, count, pace)
+                if own is not None and await tools.codec_thread.run_own(_is_far, own, mean, cut):
+                    raise ExchangeFailedError(holder, "its mean is far from our update")
+                return mean
             failure = ExchangeFailedError(holder, "its mean did not come in time")
         except ExchangeFailedError as error:
             failure = error
@@ -467,11 +479,30 @@ async def fetch_mean(tools: Tools, effect: FetchMean, elements: int, count: Byte
     raise failure
 
 
+def _is_far(own: OwnUpdate, mean: Mean, cut: Cut) -> bool:
+    assert isinstance(mean.values, Tensor)
+    return any(own.is_far_off(mean.values, span) for _, span in cut.owned())
+
+
+def _owner_signature(
+    notary: Notary, effect: FetchMean, part: int, holder: PeerID, signature: Any
+) -> bytes:
+    """Check that a part's owner has signed it, or the holder could frame it with a false sum.
+
+    Raises ExchangeFailedError. The holder is not blamed: earlier releases send no signature.
+    """
+    owner, digest = effect.members[part].peer, effect.digests[part]
+    if not isinstance(signature, bytes) or not notary.take_sum(effect, owner, digest, signature):
+        raise ExchangeFailedError(holder, "its mean lacks the signature of a part's owner")
+    return signature
+
+
 async def _fetch_from(
     tools: Tools, effect: FetchMean, cut: Cut, holder: PeerID, count: Bytes, pace: ProgressDeadline
 ) -> Mean:
     values = tools.memory_for_mean(cut.elements)
     parts: list[tuple[Chunk, ...]] = []
+    signatures: dict[int, bytes] = {}
     for part, spans in enumerate(cut.chunks):
         try:
             chunks: list[Chunk] = []
@@ -481,6 +512,10 @@ async def _fetch_from(
                     holder, AVERAGING_SERVICE, encode_call(call), deadline_s=effect.deadline_s,
                     into=_places(tools.codec, spans[chunk]),
                 )  # fmt: skip
+                if tools.notary is not None and chunk == 0:
+                    signatures[part] = _owner_signature(
+                        tools.notary, effect, part, holder, answer.message
+                    )
                 chunks.append(tuple(answer.tensors))
                 count.received += _size(chunks[-1])
                 pace.moved(1)
@@ -492,7 +527,7 @@ async def _fetch_from(
             raise ExchangeFailedError(holder, str(error)) from error
         parts.append(tuple(chunks))
     mean = cut.encoded(tools.codec, parts) if values is None else values
-    return Mean(effect.exchange, effect.digests, mean, tuple(parts))
+    return Mean(effect.exchange, effect.digests, mean, tuple(parts), signatures)
 
 
 def _places(codec: Codec, span: slice) -> list[memoryview]:

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 import trio
 from torch import Tensor
 
-from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
@@ -81,7 +81,7 @@ class Notary(Protocol):
         ...
 
     def take_sum(
-        self, exchange: StartExchange, peer: PeerID, found: bytes, signature: bytes
+        self, exchange: StartExchange | FetchMean, peer: PeerID, found: bytes, signature: bytes
     ) -> bool:
         """Keep what a member has signed of its part of the mean, which has this hash here; False when that is something else."""
         ...
@@ -111,10 +111,8 @@ class Promise:
         self._owned = owned
         self._places = {span.start: place for place, (_, span) in enumerate(owned)}
         self._vector = vector
-        weights = {member.peer: member.weight for member in exchange.members}
-        usual = sorted(weights.values())[len(weights) // 2]
-        self._trained = max(1.0, usual / weights[me])
-        """How much longer others have trained."""
+        weight = next(member.weight for member in exchange.members if member.peer == me)
+        self._own = OwnUpdate(vector, weight, exchange.members)
 
     async def commit(self, hashes: Sequence[bytes]) -> None:
         """Sign, and return when all have. Raises NotCommittedError."""
@@ -132,6 +130,20 @@ class Promise:
         """Tell whether a member has signed its part of the mean as it has come to us, by its hash."""
         is_one = isinstance(signature, bytes)
         return is_one and self._notary.take_sum(self._exchange, peer, found, signature)
+
+    def is_far_off(self, mean: Tensor, span: slice) -> bool:
+        """See `OwnUpdate.is_far_off`."""
+        return self._own.is_far_off(mean, span)
+
+
+class OwnUpdate:
+    """Our vector, as the measure of what a mean of these members can be."""
+
+    def __init__(self, vector: Tensor, weight: float, members: Sequence[Member]) -> None:
+        self._vector = vector
+        usual = sorted(member.weight for member in members)[len(members) // 2]
+        self._trained = max(1.0, usual / weight)
+        """How much longer others have trained."""
 
     @functools.cached_property
     def _length(self) -> float:

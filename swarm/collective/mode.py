@@ -71,6 +71,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
         """All peers begin with the same parameters."""
         compute = resources.compute
+        if self._run.security.verify:
+            log.warning("a verified run trains on the CPU only, so that others can recompute it")
 
         def build() -> Holder:
             # Others recompute what a member of a verified run has done, and no two kinds of device round alike.
@@ -145,6 +147,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             rng=random.Random(self._context.rng.getrandbits(64)),
             look=self._presence.look_now,
             bandwidth=self._bandwidth,
+            bandwidth_max=DIRECT_BYTES_PER_S,
             compact=True,
         )
         resources.caller.on_unreachable = averager.lost
@@ -168,6 +171,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             judges=self.judges,
             used=model.used,
             young=model.is_young,
+            is_last=lambda version: version >= self._run.training.steps,
         )
 
     def _steps_min(self, version: int) -> float:
@@ -177,10 +181,10 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     def judges(self) -> Collection[PeerID]:
         """Return the peers of a verified run whose work is used: their verdicts count."""
-        model = self._model
-        if not isinstance(model, VerifiedHolder):
-            return ()
-        return frozenset(filter(model.is_used, (self._context.me, *self._claims)))
+        return frozenset(filter(self.is_judge, (self._context.me, *self._claims)))
+
+    def is_judge(self, peer: PeerID) -> bool:
+        return isinstance(self._model, VerifiedHolder) and self._model.is_judge(peer)
 
     def _bandwidth(self) -> float:
         """Return what we say of our line: half of the others' where all that comes to us goes through them."""

@@ -125,6 +125,9 @@ class VerifiedHolder(Holder):
     def is_used(self, peer: PeerID) -> bool:
         return self.worked.is_used(member_name(peer))
 
+    def is_judge(self, peer: PeerID) -> bool:
+        return self.worked.is_judge(member_name(peer))
+
     # --- on the compute thread ---
 
     def train(self, step: int) -> TrainedBatch:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import functools
 import hashlib
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, Literal
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Final
 
 from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
+from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.protocols.verification.events import Check
+from murmura.protocols.verification.events import Outcome as Outcome
 from murmura.protocols.verification.messages import ChunkWanted, encode_message
 from murmura.swarm.calls import CALL_FAILURES, Caller, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.tensors.wire import from_wire
+from murmura.swarm.tensors.wire import from_wire, to_wire
 from murmura.swarm.verification.kept import DOUBT, STEPS_WITHIN, SUM_TOLERANCE, TOLERANCE, Kept
 
 log = logging.getLogger(__name__)
@@ -24,7 +27,23 @@ log = logging.getLogger(__name__)
 VERIFICATION_SERVICE: Final = "verification"
 _CHUNK_S: Final = 30.0
 
-Outcome = Literal["right", "wrong", "unknown"]
+
+@dataclass(slots=True)
+class _Inquiry:
+    """The state of one check."""
+
+    kept: Kept
+    check: Check
+    vectors: dict[PeerID, Tensor | None] = field(default_factory=dict)
+    """Recomputed, by member."""
+    failed: set[PeerID] = field(default_factory=set)
+    """Holders that are not asked again."""
+    missing: Outcome = "unclear"
+    """What a missing input means: "withheld" once the member has failed to provide one in time."""
+
+    @property
+    def member(self) -> PeerID:
+        return self.kept.members[self.check.member]
 
 
 class Comparing:
@@ -48,76 +67,107 @@ class Comparing:
 
     async def outcome(self, kept: Kept, check: Check) -> tuple[Outcome, int]:
         """Say whether a member has computed what it has handed in and summed, and where not."""
-        count = len(kept.owned)
-        if check.chunk is None:
-            outcome = await self._compare_steps(kept, check, list(range(count)))
-            if outcome[0] != "right":
-                return outcome
-            summed = kept.chunks_of(kept.members[check.member])
-            return await self._compare_sums(kept, check, summed)
-        if check.chunk < count:
-            return await self._compare_steps(kept, check, [check.chunk])
-        accused = {check.chunk - count} & set(kept.chunks_of(kept.members[check.member]))
-        return await self._compare_sums(kept, check, sorted(accused))
-
-    async def _compare_steps(
-        self, kept: Kept, check: Check, chunks: Sequence[int]
-    ) -> tuple[Outcome, int]:
-        peer = kept.members[check.member]
-        # What is accused must be here first: else anybody could have us compute for nothing.
-        if check.chunk is not None and await self._find(kept, check, peer, check.chunk) is None:
-            return "unknown", 0
-        steps = kept.committed[peer].commitment.steps
-        true = await self._recompute(kept.base, peer, steps)
-        if true is None:
-            return "unknown", 0
-        within = _doubted(check) * TOLERANCE * max(1.0, steps / STEPS_WITHIN)
-        outcome: Outcome = "right"
-        for chunk in await self._codec.run_own(lambda: list(kept.others(peer, true, chunks))):
-            found = await self._find(kept, check, peer, chunk)
-            if found is None:
-                outcome = "unknown"
-                continue
-            differs = functools.partial(kept.differs, chunk, found, true, within=within)
-            if await self._codec.run_own(differs):
-                return "wrong", chunk
-        return outcome, 0
-
-    async def _compare_sums(
-        self, kept: Kept, check: Check, chunks: Sequence[int]
-    ) -> tuple[Outcome, int]:
-        within = _doubted(check) * SUM_TOLERANCE
-        for chunk in chunks:
-            used = kept.used()
-            handed_in = [await self._find(kept, check, peer, chunk) for peer in used]
-            vectors = [from_wire(found) for found in handed_in if found is not None]
-            if len(vectors) < len(used):
+        inquiry, count = _Inquiry(kept, check), len(kept.owned)
+        # Sums come first: they need no recomputation, so their inputs are requested early.
+        chunks = [*(count + chunk for chunk in kept.chunks_of(inquiry.member)), *range(count)]
+        if check.chunk is not None:
+            accused = [check.chunk] if check.chunk in chunks else []
+            # What is accused must be here first: else anybody could have us compute for nothing.
+            if accused and not await self._has_inputs(inquiry, check.chunk):
                 return "unknown", 0
-            wrongly = functools.partial(kept.is_summed_wrongly, chunk, vectors, within=within)
-            if await self._codec.run_own(wrongly):
-                return "wrong", len(kept.owned) + chunk
-        return "right", 0
+            chunks = list(dict.fromkeys(accused + chunks)) if check.whole else accused
+        outcomes: set[Outcome] = set()
+        for chunk in chunks:
+            compare = self._compare_steps if chunk < count else self._compare_sum
+            outcome = await compare(inquiry, chunk % count)
+            if outcome == "wrong":
+                return outcome, chunk
+            outcomes.add(outcome)
+        inconclusive: tuple[Outcome, ...] = ("withheld", "unclear", "unknown")
+        return next((outcome for outcome in inconclusive if outcome in outcomes), "right"), 0
 
-    async def _find(self, kept: Kept, check: Check, peer: PeerID, chunk: int) -> WireTensor | None:
-        """Return a chunk as a member has handed it in: from here, from who has summed it, from itself, or from who accuses."""
+    async def _has_inputs(self, inquiry: _Inquiry, accused: int) -> bool:
+        is_sum, chunk = divmod(accused, len(inquiry.kept.owned))
+        for peer in inquiry.kept.used() if is_sum else [inquiry.member]:
+            if await self._find(inquiry, peer, chunk) is None:
+                return False
+        return True
+
+    async def _compare_steps(self, inquiry: _Inquiry, chunk: int) -> Outcome:
+        kept, peer = inquiry.kept, inquiry.member
+        true = await self._recomputed(inquiry, peer)
+        if true is None:
+            return "unknown"
+        if await self._is_identical(kept, peer, chunk, true):
+            return "right"
+        found = await self._find(inquiry, peer, chunk)
+        if found is None:
+            return inquiry.missing
+        within = TOLERANCE * max(1.0, kept.committed[peer].commitment.steps / STEPS_WITHIN)
+        differs = functools.partial(kept.differs, chunk, found, true)
+        return await self._codec.run_own(_graded, differs, within)
+
+    async def _compare_sum(self, inquiry: _Inquiry, chunk: int) -> Outcome:
+        vectors = []
+        for peer in inquiry.kept.used():
+            found = await self._find(inquiry, peer, chunk)
+            if found is None:
+                found = await self._reconstruct(inquiry, peer, chunk)
+            if found is None:
+                return inquiry.missing
+            vectors.append(from_wire(found))
+        differs = functools.partial(inquiry.kept.is_summed_wrongly, chunk, vectors)
+        return await self._codec.run_own(_graded, differs, SUM_TOLERANCE)
+
+    async def _recomputed(self, inquiry: _Inquiry, peer: PeerID) -> Tensor | None:
+        if peer not in inquiry.vectors:
+            steps = inquiry.kept.committed[peer].commitment.steps
+            inquiry.vectors[peer] = await self._recompute(inquiry.kept.base, peer, steps)
+        return inquiry.vectors[peer]
+
+    async def _is_identical(self, kept: Kept, peer: PeerID, chunk: int, vector: Tensor) -> bool:
+        return not await self._codec.run_own(lambda: list(kept.others(peer, vector, [chunk])))
+
+    async def _reconstruct(self, inquiry: _Inquiry, peer: PeerID, chunk: int) -> WireTensor | None:
+        """Recompute a missing input. If it has the signed hash, keep it for the other judges."""
+        kept, true = inquiry.kept, await self._recomputed(inquiry, peer)
+        if true is None or not await self._is_identical(kept, peer, chunk, true):
+            return None
+        found = await self._codec.run_own(lambda: to_wire(true[kept.owned[chunk][1]].clone()))
+        kept.received[peer, chunk] = found
+        return found
+
+    async def _find(self, inquiry: _Inquiry, peer: PeerID, chunk: int) -> WireTensor | None:
+        """Return a chunk as a member submitted it: from here, the accuser, its sender or its owner."""
+        kept, check = inquiry.kept, inquiry.check
         if (found := kept.handed_in(peer, chunk)) is not None:
             return found
-        owner, _ = kept.owned[chunk]
-        wanted = encode_message(ChunkWanted(check.place, kept.members.index(peer), chunk))
-        for holder in dict.fromkeys(filter(None, (owner, peer, check.witness))):
-            if holder == self._me:
+        wanted = ChunkWanted(check.place, kept.members.index(peer), chunk)
+        # The member under audit has a motive to stall, so it is asked last.
+        obliged = sorted({peer, kept.owned[chunk][0]}, key=lambda holder: holder == inquiry.member)
+        is_accused = check.chunk is not None and check.chunk % len(kept.owned) == chunk
+        for holder in (check.witness if is_accused else None, *obliged):
+            if holder is None or holder == self._me or holder in inquiry.failed:
                 continue
-            try:
-                answer = await self._caller.call(
-                    holder, VERIFICATION_SERVICE, wanted, deadline_s=_CHUNK_S
-                )
-            except CALL_FAILURES as error:
-                log.info("chunk not to be had: peer=%s reason=%s", holder, error)
-                continue
-            if answer.tensors and self._is_signed_chunk(kept, peer, chunk, answer.tensors[0]):
-                kept.received[peer, chunk] = answer.tensors[0]
-                return answer.tensors[0]
+            in_time = kept.age < KEPT_MAX  # a later round may have replaced the exchange there
+            found = await self._request(holder, wanted)
+            if found is not None and self._is_signed_chunk(kept, peer, chunk, found):
+                kept.received[peer, chunk] = found
+                return found
+            inquiry.failed.add(holder)
+            if holder == inquiry.member and in_time:
+                inquiry.missing = "withheld"
         return None
+
+    async def _request(self, holder: PeerID, wanted: ChunkWanted) -> WireTensor | None:
+        try:
+            answer = await self._caller.call(
+                holder, VERIFICATION_SERVICE, encode_message(wanted), deadline_s=_CHUNK_S
+            )
+        except CALL_FAILURES as error:
+            log.info("chunk unavailable: peer=%s reason=%s", holder, error)
+            return None
+        return answer.tensors[0] if answer.tensors else None
 
     def _is_signed_chunk(self, kept: Kept, peer: PeerID, chunk: int, data: WireTensor) -> bool:
         span = kept.owned[chunk][1]
@@ -125,6 +175,8 @@ class Comparing:
         return data.spec == spec and hashlib.sha256(data.data).digest() == kept.hash_of(peer, chunk)
 
 
-def _doubted(check: Check) -> float:
-    """Return how much farther than a judge may find it something must be off, for us to accuse by ourselves."""
-    return DOUBT if check.witness is None else 1.0
+def _graded(differs: Callable[..., bool], tolerance: float) -> Outcome:
+    """Leave a band between right and wrong, so that honest machines never contradict each other."""
+    if not differs(within=tolerance):
+        return "right"
+    return "wrong" if differs(within=DOUBT * tolerance) else "unclear"

@@ -21,11 +21,11 @@ HASH_BYTES: Final = 32
 SUM_TOLERANCE: Final = 1e-4
 """By how much two machines differ in a clipped mean, relative to the vectors in it."""
 TOLERANCE: Final = 1e-4
-"""By how much two machines differ in up to ten local steps, relative to the whole vector. With the oldest instructions instead of
-the newest a transformer was off by 7e-6 after the first step of AdamW, where rounding decides on signs, and by 1e-6 after ten."""
+"""Work within this distance is right: for up to ten local steps, relative to the whole vector."""
 STEPS_WITHIN: Final = 10
 DOUBT: Final = 10.0
-"""Times the tolerance: nobody is accused of less, so that no accusation is near what another machine would call right."""
+"""Times the tolerance: work is wrong only beyond this, and in between nobody gives a verdict.
+CPUs with different instruction sets differed by up to 3.6e-4 on SmolLM2 with LoRA."""
 
 
 @dataclass(slots=True)
@@ -62,6 +62,10 @@ class Kept:
     """Who has."""
     received: dict[tuple[PeerID, int], WireTensor] = field(default_factory=dict)
     """Chunks as members have handed them in, by member and chunk."""
+    last: bool = False
+    """The run ends with it."""
+    age: int = 0
+    """Rounds that have begun since."""
 
     def commit(self, peer: PeerID, committed: Committed, table: bytes) -> None:
         self.committed[peer] = committed

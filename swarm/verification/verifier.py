@@ -14,14 +14,14 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
-from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.core import Blame, Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import PeerUnreachableError, Signer, StreamClosedError, VerifySignature
-from murmura.protocols.verification.audit import Audit
+from murmura.protocols.verification.audit import KEPT_MAX, Audit
 from murmura.protocols.verification.events import (
     AuditEffect,
     AuditEvent,
@@ -30,6 +30,8 @@ from murmura.protocols.verification.events import (
     ForgetPlace,
     Found,
     MeanAgreed,
+    Outcome,
+    RoundEntered,
 )
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.messages import (
@@ -49,7 +51,7 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.verification.comparing import VERIFICATION_SERVICE, Comparing, Outcome
+from murmura.swarm.verification.comparing import VERIFICATION_SERVICE, Comparing
 from murmura.swarm.verification.kept import HASH_BYTES, Kept
 from murmura.swarm.verification.signed import SignedPlaces
 
@@ -77,6 +79,7 @@ class Verifier:
       used: returns what the work of these members counts, given what they say of it.
       judges: returns the peers of the run whose verdicts count, as far as is known.
       young: tells whether nobody is known for its work yet.
+      is_last: tells whether the run ends with the round of this version.
     """
 
     def __init__(
@@ -97,6 +100,7 @@ class Verifier:
         steps_min: Callable[[int], float] = lambda version: 0.0,
         used: Callable[[Sequence[PeerID], Sequence[float]], Sequence[float]] = lambda _, said: said,
         young: Callable[[], bool] = lambda: False,
+        is_last: Callable[[int], bool] = lambda version: False,
     ) -> None:
         self.core = Audit(run, signer, verify, validators=validators)
         self._run = run
@@ -112,6 +116,8 @@ class Verifier:
         self._judges = judges
         self._used = used
         self._young = young
+        self._is_last = is_last
+        self._round_id = b""
         self._kept: dict[bytes, Kept] = {}
         self._begun = trio.Event()
         self._nursery: trio.Nursery | None = None
@@ -148,7 +154,8 @@ class Verifier:
             case Found(evidence):
                 self._proven(encode_evidence(evidence))
             case ForgetPlace(place):
-                self._kept.pop(place, None)
+                if (kept := self._kept.pop(place, None)) is not None:
+                    kept.age = KEPT_MAX  # a check may still be running
             case _:
                 assert_never(effect)
 
@@ -164,7 +171,10 @@ class Verifier:
         hashes: Sequence[bytes],
         vector: Tensor,
     ) -> None:
-        self._drop_unagreed(exchange.round_id)
+        self._enter(exchange.round_id)
+        for member in exchange.members:
+            if member.peer in self.core.suspended and len(exchange.members) >= MEMBERS_MIN:
+                raise NotCommittedError(member.peer, "is suspended: its work could not be audited")
         await self._note(place_of(exchange.round_id, exchange.exchange))
         kept = self._sign(exchange, owned, b"".join(hashes), vector)
         self._kept[kept.own.commitment.place] = kept
@@ -181,6 +191,16 @@ class Verifier:
             raise NotCommittedError(
                 kept.refused or kept.missing()[0], "has not signed what it will send"
             )
+
+    def _enter(self, round_id: bytes) -> None:
+        """Count a round once, however many attempts it takes."""
+        if round_id == self._round_id:
+            return
+        self._round_id = round_id
+        self._drop_unagreed(round_id)
+        for kept in self._kept.values():
+            kept.age += 1
+        self._driver.feed(RoundEntered(trio.current_time()))
 
     async def _note(self, place: bytes) -> None:
         """Have it on the disk that we commit to this exchange. Raises NotCommittedError, naming ourselves."""
@@ -221,6 +241,7 @@ class Verifier:
         kept = Kept(
             self._signer.peer_id, members, owned, base, own, secret, table, vector,
             said=said, weights=self.weights(exchange.members), steps_min=steps_min,
+            last=self._is_last(exchange.version),
         )  # fmt: skip
         kept.commit(self._signer.peer_id, own, table)
         return kept
@@ -298,16 +319,26 @@ class Verifier:
         return sign(self._signer, self._run, matter, found).signature
 
     def take_sum(
-        self, exchange: StartExchange, peer: PeerID, found: bytes, signature: bytes
+        self, exchange: StartExchange | FetchMean, peer: PeerID, found: bytes, signature: bytes
     ) -> bool:
         place, word = place_of(exchange.round_id, exchange.exchange), Word(found, signature)
         if not is_signed(word, peer, self._run, sum_matter(place), self._verify):
             return False
-        if (kept := self._kept.get(place)) is not None:
-            kept.sums.append(Summed(kept.members.index(peer), word))
+        kept = self._kept.get(place)
+        if kept is None:
+            return True
+        if kept.members != tuple(member.peer for member in exchange.members):
+            return False  # other members would have cut the vector differently
+        index = kept.members.index(peer)
+        known = next((summed.word for summed in kept.sums if summed.member == index), None)
+        if known is None:
+            kept.sums.append(Summed(index, word))
+        elif known.said != found:
+            self._proven(encode_evidence(Contradiction(peer, sum_matter(place), known, word)))
         return True
 
     def agreed(self, round_id: bytes, exchange: int, mean: Tensor) -> None:
+        self._enter(round_id)
         place = place_of(round_id, exchange)
         kept = self._kept.get(place)
         if kept is None or kept.missing() or len(kept.members) < MEMBERS_MIN:
@@ -320,7 +351,7 @@ class Verifier:
             MeanAgreed(
                 trio.current_time(), kept.members, committed, kept.secret,
                 judges=len(self._judges()), newcomers=newcomers, sums=tuple(kept.sums),
-                young=self._young(),
+                young=self._young(), last=kept.last,
             )
         )  # fmt: skip
 

@@ -6,12 +6,16 @@ from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import RunSpec
+from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
 
 _SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0}
 """On the host. Collective: the outer state and an encoded mean; the outer gradient takes memory
 only if there is room. Gossip: the base, two snapshots and one neighbour's model."""
+AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
+"""In a verified run: past outer states; the update, received inputs and mean of each kept exchange
+and the current one; and what one check recomputes and downloads."""
 
 
 def trained_numbers(run: RunSpec) -> int:
@@ -32,6 +36,8 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     device = weights + int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
     device += footprint.temporary_bytes(model, cut)
     shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
+    if run.security.verify:  # a second learner recomputes other members' work
+        shared += device + AUDIT_VECTORS * vector
     activations = footprint.Activations.of(model, cut)
     microbatch = max(model.context, footprint.microbatch_tokens(model, None, on_cpu=True))
     return (

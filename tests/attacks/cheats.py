@@ -19,6 +19,7 @@ from murmura.protocols.core import Received
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.events import AuditEffect, AuditEvent, Check, Checked
 from murmura.protocols.verification.messages import (
+    ChunkWanted,
     Committed,
     decode_message_untrusted,
     encode_message,
@@ -26,7 +27,7 @@ from murmura.protocols.verification.messages import (
 from murmura.protocols.verification.words import sign
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.exchange import Exchange, _hash, digest_of
-from murmura.swarm.calls import Answer, Incoming, WireTensor
+from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.collective.verified import VerifiedHolder
 from murmura.swarm.verification.kept import Kept
 from murmura.swarm.verification.verifier import Verifier
@@ -81,8 +82,8 @@ LEARNS_FALSE_LABELS: Final = Kind(holder=_Mislabelled)
 
 
 class _FalseDonor(VerifiedHolder):
-    def state(self, fragment: int) -> tuple[int, Mapping[str, Tensor]]:
-        version, tensors = super().state(fragment)
+    def state(self, fragment: int, *, copy: bool = True) -> tuple[int, Mapping[str, Tensor]]:
+        version, tensors = super().state(fragment, copy=copy)
         return version, {**tensors, "parameters": tensors["parameters"] + 1.0}
 
 
@@ -211,6 +212,24 @@ def covered(kind: Kind) -> Kind:
     """Have liars find nothing wrong with each other."""
     covering = _claims(lambda peer: "unknown" if peer in HONEST else "right")
     return dataclasses.replace(kind, verifier=covering)
+
+
+class _Secretive(Verifier):
+    """Gives nobody an input."""
+
+    def _chunk(self, wanted: ChunkWanted) -> WireTensor:
+        raise Refusal("not-here", "this peer does not have that chunk")
+
+
+class _OtherRounding(VerifiedHolder):
+    """Its updates are right, but nobody can reproduce their bytes."""
+
+    def difference(self, fragment: int) -> Tensor:
+        return super().difference(fragment) * (1 + 1e-6)
+
+
+HIDES_A_FALSE_SUM: Final = Kind(averager=_FalseSum, verifier=_Secretive)
+PREVENTS_AUDITS: Final = dataclasses.replace(HIDES_A_FALSE_SUM, holder=_OtherRounding)
 
 
 class _TwoFaced(Verifier):

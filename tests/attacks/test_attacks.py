@@ -36,6 +36,7 @@ PROVEN = {
     "false accusations": (cheats.ACCUSES_FALSELY,),
     "false labels": (cheats.LEARNS_FALSE_LABELS,),
     "false sums": (cheats.SUMS_WRONGLY,),
+    "false sums with withheld inputs": (cheats.HIDES_A_FALSE_SUM,),
     "two commitments": (cheats.COMMITS_TWICE,),
     "two sums": (cheats.GIVES_TWO_SUMS,),
     "a sleeper": (hands_in(lambda: sign_flip, after=4),),
@@ -70,6 +71,21 @@ def test_what_cannot_be_told_from_a_bad_line_holds_up_nobody(kind: Kind, tmp_pat
         await swarm.until(lambda: all(node.peer.core.rounds >= 4 for node in honest))
         assert not swarm.liars_found
         assert not {peer for node in honest for peer in node.guard.faults()}.intersection(HONEST)
+
+    play(tmp_path, script)
+
+
+def test_a_member_that_prevents_audits_is_left_out(tmp_path: Path) -> None:
+    async def script(swarm: Swarm) -> None:
+        await begin(swarm, cheats.PREVENTS_AUDITS)
+        *honest, liar = swarm.nodes
+        await swarm.until(lambda: any(liar.me in node.verifier.core.suspended for node in honest))
+        peer = next(node.peer for node in honest if liar.me in node.verifier.core.suspended)
+        rounds = peer.core.rounds
+        await swarm.until(lambda: peer.core.rounds >= rounds + 3)
+        await swarm.until(lambda: set(peer.last_group) == set(HONEST))
+        assert not swarm.liars_found
+        assert not any(other in node.verifier.core.suspended for node in honest for other in HONEST)
 
     play(tmp_path, script)
 

@@ -9,10 +9,12 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.verification import audit
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.verified import VerifiedHolder
 from tests.node.nodes import World, invite_of
 from tests.node.security.test_banning import play
+from tests.node.security.test_evidence import until_banned
 from tests.node.test_collective import train
 
 pytestmark = pytest.mark.trio
@@ -78,3 +80,45 @@ def test_a_liar_is_banned_by_everybody_and_the_others_go_on(
         assert [ban.peer for node in nodes for ban in node.banning.live()] == 3 * [liar.peer_id]
 
     play(tmp_path, script)
+
+
+@pytest.mark.slow
+def test_a_member_that_cheats_only_in_the_last_round_is_banned(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    liars: set[PeerID] = set()
+    honest_difference = VerifiedHolder.difference
+
+    def difference(self: VerifiedHolder, fragment: int) -> Tensor:
+        return honest_difference(self, fragment) * (-1 if self._me in liars else 1)
+
+    monkeypatch.setattr(VerifiedHolder, "difference", difference)
+    monkeypatch.setattr(audit, "draw_pairs", lambda *args, **named: {})  # no lucky draw
+    one_round = RUN.replace("100000", "4").replace("= 0.2", "= 30.0").replace("= 2.0", "= 30.0")
+
+    async def script(world: World) -> None:
+        first = await world.node(run=world.run_file(one_round + "probation = 0\n"))
+        nodes = [first, *[await world.node(join=invite_of(first)) for _ in range(3)]]
+        liars.add(liar := nodes[-1].peer_id)
+        for node in nodes:
+            await node.run_known.wait()
+            await train(world, node)
+        for node in nodes[:-1]:
+            await until_banned(node, liar)
+            assert len(node.banning.live()) == 1
+
+    play(tmp_path, script)
+
+
+def test_a_new_node_says_that_it_uses_the_cpu_and_accepts_no_judges(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def script(world: World) -> None:
+        mode = (await train(world, await world.node(run=world.run_file(RUN))))._mode
+        while mode._model is None:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        mode._claims[PeerID(b"stranger")] = 0
+        assert not mode.judges()
+
+    play(tmp_path, script)
+    assert "verified run trains on the CPU" in caplog.text

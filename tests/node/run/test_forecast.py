@@ -15,6 +15,7 @@ from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 
 
 def run_of(pattern: str = "{stdlib}/**/*.py", *, stages: int = 2, **model: Any) -> RunSpec:
@@ -72,3 +73,17 @@ def test_a_fetched_run_reads_only_where_it_is_allowed_to(tmp_path: Path) -> None
     chosen = dataclasses.replace(fetched, data=str(tmp_path))
     assert refused_pattern(secret, options_of(chosen)) is None
     assert refused_pattern(secret, options_of(dataclasses.replace(fetched, train=False))) is None
+
+
+def test_a_verified_run_counts_its_second_learner_and_audit_copies() -> None:
+    plain = {
+        "name": "audited",
+        "mode": "collective",
+        "data": {"pattern": "{stdlib}/**/*.py", "sha256": "0" * 64},
+        "model": {"kind": "byte-transformer"},
+        "collective": {"aggregate": "clip", "local_steps": 4},
+    }
+    (unverified,) = forecasts(run_from_plain(plain, source="test"))
+    (verified,) = forecasts(run_from_plain(plain | {"security": {"verify": True}}, source="test"))
+    extra = verified.memory_bytes - unverified.memory_bytes
+    assert extra == unverified.device_bytes + AUDIT_VECTORS * 4 * verified.parameters

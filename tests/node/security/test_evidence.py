@@ -11,7 +11,9 @@ import trio
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.status import unhealthy_reasons
 from murmura.node.assembly.training import evidence_of
+from murmura.node.security import evidence
 from murmura.node.security.evidence import EvidenceService
+from murmura.protocols import bans
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.words import digest, sign
@@ -25,8 +27,8 @@ pytestmark = pytest.mark.trio
 LIAR = SeededSigner(77)
 
 
-def contradiction(node: Node, signer: SeededSigner = LIAR) -> bytes:
-    run, matter = node.membership.run_id, digest("a matter")
+def contradiction(node: Node, signer: SeededSigner = LIAR, about: int = 0) -> bytes:
+    run, matter = node.membership.run_id, digest("a matter", about)
     one, other = (sign(signer, run, matter, digest(said)) for said in ("yes", "no"))
     return encode_evidence(Contradiction(signer.peer_id, matter, one, other))
 
@@ -107,5 +109,44 @@ def test_a_node_is_told_when_the_others_have_evidence_against_it(tmp_path: Path)
         service.found(encode_evidence(Contradiction(node.peer_id, matter, one, other)))
         assert any("evidence that it signed" in reason for reason in unhealthy_reasons(node))
         assert not node.banning.live()
+
+    play(tmp_path, script)
+
+
+def test_a_node_that_has_found_few_judges_does_not_take_them_for_a_majority(tmp_path: Path) -> None:
+    async def script(world: World) -> None:
+        service = evidence_of(node := await world.node(run=world.run_file()))
+        service._run = RUN
+        votes = JUDGEMENT.votes[:2]
+        service.judges = lambda: [JUDGEMENT.members[vote.member] for vote in votes]
+        service.is_judge = lambda peer: peer in JUDGEMENT.members
+        service.found(encode_evidence(dataclasses.replace(JUDGEMENT, votes=votes)))
+        assert not node.banning.live()
+        service.found(encode_evidence(JUDGEMENT))
+        assert node.banning.live()
+
+    play(tmp_path, script)
+
+
+def test_a_flood_of_evidence_displaces_no_proof_or_ban_of_a_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(evidence, "KEPT_MAX", 4)
+    monkeypatch.setattr(evidence, "ANSWER_BYTES_MAX", 1200)
+    monkeypatch.setattr(evidence, "STRANGER_BANS_MAX", 8)
+    monkeypatch.setattr(bans, "BANS_MAX", 16)
+    friend = SeededSigner(78)
+
+    async def script(world: World) -> None:
+        service = evidence_of(node := await world.node(run=world.run_file()))
+        service.is_judge = lambda peer: peer in (LIAR.peer_id, friend.peer_id)
+        service._take(contradiction(node))
+        for number in range(20):
+            service._take(contradiction(node, SeededSigner(100 + number)))
+        for number in range(20):
+            service._take(contradiction(node, friend, number))
+        assert contradiction(node) in service._newest()
+        assert node.banning.is_banned(LIAR.peer_id)
+        assert node.banning.is_banned(friend.peer_id)
 
     play(tmp_path, script)

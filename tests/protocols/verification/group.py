@@ -10,7 +10,7 @@ from murmura.node.host.identity import verify_signature
 from murmura.protocols.core import Blame, Received, Send, Tick
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.verification.audit import Audit
-from murmura.protocols.verification.events import Check, Checked, Found, MeanAgreed
+from murmura.protocols.verification.events import Check, Checked, Found, MeanAgreed, RoundEntered
 from murmura.protocols.verification.evidence import Proven, encode_evidence, examine_untrusted
 from murmura.protocols.verification.messages import Commitment, Committed, group_digest
 from murmura.protocols.verification.words import digest, sign
@@ -32,6 +32,7 @@ class Group:
         """Of the whole run."""
         self.newcomers: frozenset[int] = frozenset()
         self.young = False
+        self.last = False
         self.false: set[int] = set()
         self.outcome: Callable[[int, Check], str] = lambda who, check: (
             "wrong" if check.member in self.false else "right"
@@ -73,7 +74,9 @@ class Group:
                 self.judges,
                 self.newcomers,
                 young=self.young,
+                last=self.last,
             )
+            self.feed(peer, RoundEntered(self.now_s))
             self.feed(peer, agreed)
         self.settle()
 

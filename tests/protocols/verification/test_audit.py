@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 
 from murmura.protocols.core import Received
 from murmura.protocols.verification.audit import KEPT_MAX, REVEAL_S
 from murmura.protocols.verification.drawing import draw_order, draw_pairs
+from murmura.protocols.verification.events import Check
 from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
 from murmura.protocols.verification.messages import Accusation, Verdict
+from murmura.protocols.verification.suspensions import FIRST_ROUNDS
 from murmura.protocols.verification.words import digest, sign
 from tests.protocols.verification.group import RUN, Group
 
@@ -195,3 +199,77 @@ def test_only_the_newest_exchanges_are_kept(rounds: int) -> None:
     for number in range(1, rounds + 1):
         group.exchange(number)
     assert all(len(core._places) == KEPT_MAX for core in group.cores.values())
+
+
+def accuse(group: Group, accuser: int, accused: int, chunk: int) -> None:
+    commitment = group.committed(accused, 1).commitment
+    word = sign(group.signers[accuser], RUN, charge_matter(commitment.said), digest(chunk))
+    accusation = Accusation(commitment.place, accused, commitment.said, chunk, word.signature)
+    for peer in group.members:
+        if peer != group.members[accuser]:
+            group.feed(peer, Received(0.0, group.members[accuser], accusation))
+
+
+@pytest.mark.parametrize("hidden", [False, True])
+def test_accusing_a_friend_of_a_correct_chunk_does_not_acquit_it(hidden: bool) -> None:
+    """If the false chunk is hidden, only the validator can supply it."""
+    group, cheater, friend, validator = Group(7), 0, 1, 2
+    group.outcome = lambda who, check: "unknown"
+    group.exchange()
+
+    def outcome(who: int, check: Check) -> str:
+        if who == friend or check.member != cheater or not (check.whole or check.chunk == 3):
+            return "right"
+        return "withheld" if hidden and check.witness == group.members[friend] else "wrong"
+
+    group.outcome = outcome
+    accuse(group, friend, cheater, 0)
+    accuse(group, validator, cheater, 3)
+    group.settle()
+    assert group.liars == {cheater}
+
+
+@pytest.mark.parametrize("outcome", ["unclear", "withheld"])
+def test_an_inconclusive_check_gives_no_verdict_and_is_not_repeated(outcome: str) -> None:
+    group = Group(5)
+    group.outcome = lambda who, check: outcome
+    group.exchange()
+    group.checks.clear()
+    for _ in range(2):
+        accuse(group, 1, 0, 0)
+        group.settle()
+    assert sorted(who for who, _ in group.checks) == [2, 3, 4]
+    assert not group.raw
+
+
+def test_a_member_that_withholds_is_suspended_and_checked_when_it_returns() -> None:
+    group = Group(5)
+    group.outcome = lambda who, check: "withheld"
+    group.exchange(0)
+    ((validator, check),) = group.checks
+    suspended, member = group.cores[group.members[validator]].suspended, check.member
+    group.outcome = lambda who, check: "right"
+    for number in range(1, FIRST_ROUNDS + 3):
+        group.checks.clear()
+        group.exchange(number)
+        assert (group.members[member] in suspended) == (number <= FIRST_ROUNDS)
+        if number > FIRST_ROUNDS:
+            assert (validator, member) in {(who, check.member) for who, check in group.checks}
+    assert not group.raw
+
+
+@pytest.mark.parametrize(("cheater", "friend"), list(itertools.permutations(range(5), 2))[:8])
+def test_cheating_in_the_last_round_is_always_proven(cheater: int, friend: int) -> None:
+    group = Group(5)
+    group.last = True
+    group.outcome = lambda who, c: "wrong" if c.member == cheater and who != friend else "right"
+    group.exchange()
+    assert group.liars == {cheater}
+
+
+def test_at_the_end_all_work_in_the_kept_rounds_is_checked() -> None:
+    group = Group(5)
+    for number in range(KEPT_MAX):
+        group.last = number == KEPT_MAX - 1
+        group.exchange(number)
+    assert len({(check.place, check.member) for _, check in group.checks}) == 5 * KEPT_MAX

@@ -62,3 +62,9 @@ def test_any_bytes_mean_something(packed: bytes) -> None:
     found = Worked.from_bytes(packed)
     assert len(found.averages) <= KNOWN_MAX + 1
     found.after((A,), probation=PROBATION).weights([A, B], [1.0, 1.0])
+
+
+def test_only_a_peer_whose_work_has_counted_is_a_judge() -> None:
+    assert not worked().is_judge(A)
+    assert [worked((A, B)).is_judge(peer) for peer in (A, C)] == [True, False]
+    assert not worked(*[(A, B)] * 10, (A, B, C)).is_judge(C)

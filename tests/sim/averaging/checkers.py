@@ -15,7 +15,7 @@ from murmura.protocols.averaging.events import (
 from murmura.protocols.averaging.messages import Agree
 from murmura.protocols.core import Blame
 from murmura.protocols.ids import PeerID
-from tests.sim.averaging.exchange import Vector
+from tests.sim.averaging.exchange import BANDWIDTH, Vector
 from tests.sim.engine import checker
 from tests.sim.engine.checker import on
 
@@ -173,6 +173,18 @@ class NobodyHonestBlamed(Checker):
             raise self.broken(f"{peer.name} blames {effect.peer!r}: {effect.reason}")
 
 
+class NoFalseBandwidth(Checker):
+    """Honest members never cut a vector by an impossible bandwidth. Two always get equal parts."""
+
+    promise = "no false bandwidth"
+
+    @on(StartExchange)
+    def starts(self, peer: AveragingPeer, effect: StartExchange) -> None:
+        stated = max(member.bandwidth for member in effect.members)
+        if stated > BANDWIDTH and len(effect.members) > 2 and peer.peer_id not in self.world.liars:
+            raise self.broken(f"{peer.name} exchanges with a member that states {stated:g} B/s")
+
+
 _DEATHS: Final = frozenset(
     {"crashes", "deaths_in_rounds", "restarts_without_state", "mass_preemption", "returns", "shutdown", "joins", "leaves",
      "stale_directory", "unavailable_directory", "clock_skew", "repeat"}
@@ -228,6 +240,7 @@ ALL: tuple[type[checker.Checker], ...] = (
     EndsInTime,
     Bounded,
     NobodyHonestBlamed,
+    NoFalseBandwidth,
     SurvivorsFinish,
     AveragingGoesOn,
 )

@@ -47,6 +47,8 @@ Mean: TypeAlias = tuple[Sum, ...]
 _GONE: Final = "gone"
 _OVERTAKEN: Final = "overtaken"
 """It misses somebody else, or goes on with another attempt: not its fault."""
+BANDWIDTH: Final = 1e7
+"""What honest peers state."""
 OWNERS_SHARE: Final = 0.7
 """Of an exchange's time for an owner to miss a member, as in the shell."""
 

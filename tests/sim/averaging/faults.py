@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from tests.sim.averaging.liar import LyingMember, Stranger
-from tests.sim.engine.faults import Faults, Injector, count, never, share, source
+from tests.sim.engine.faults import Faults, Injector, chance, count, never, share, source
 
 if TYPE_CHECKING:
     from tests.sim.averaging.world import AveragingWorld
@@ -31,6 +31,8 @@ class AveragingFaults(Faults):
     """They invite, come and speak without being peers of the run."""
     lying_members: int = count(1)
     """Peers that also send what everybody must refuse, and sums that differ from one asker to the next."""
+    false_bandwidth: bool = chance(0.3)
+    """A lying member sometimes states a bandwidth that would give it the whole vector to sum."""
 
 
 class AveragingInjector(Injector):

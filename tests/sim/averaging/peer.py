@@ -19,7 +19,16 @@ from murmura.protocols.averaging.events import (
 )
 from murmura.protocols.core import ContactsFound, LookForContacts, PeerDown, Received
 from murmura.protocols.ids import PeerID
-from tests.sim.averaging.exchange import OWNERS_SHARE, Exchange, FetchCall, Held, Pull, Sum, Vector
+from tests.sim.averaging.exchange import (
+    BANDWIDTH,
+    OWNERS_SHARE,
+    Exchange,
+    FetchCall,
+    Held,
+    Pull,
+    Sum,
+    Vector,
+)
 from tests.sim.engine.peer import SimPeer
 
 if TYPE_CHECKING:
@@ -53,7 +62,10 @@ class AveragingPeer(SimPeer):
         self.begun = dict.fromkeys(self.world.keys, 0)
         """The last version whose exchange began here."""
         self.core = Averaging(
-            self.peer_id, self.world.spec, rng=random.Random(self.rng.getrandbits(32))
+            self.peer_id,
+            self.world.spec,
+            rng=random.Random(self.rng.getrandbits(32)),
+            bandwidth_max=BANDWIDTH,
         )
         self.begin(self.core)
         for key in self.world.keys:
@@ -102,7 +114,10 @@ class AveragingPeer(SimPeer):
         if self.draining:
             return
         self.versions[key] = version
-        self.tell(RoundWanted(self.now_s, key, version, LAYOUT, 1.0 + self.rng.random()))
+        bandwidth = 0.0
+        if self.world.faults.false_bandwidth:
+            bandwidth = BANDWIDTH * (4 if self.lies is not None and version % 2 else 1)
+        self.tell(RoundWanted(self.now_s, key, version, LAYOUT, 1.0 + self.rng.random(), bandwidth))
 
     def _missed(self, effect: RoundAborted) -> None:
         """Want the next round, or the one at which the others are."""

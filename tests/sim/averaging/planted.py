@@ -18,6 +18,7 @@ from tests.sim.averaging.checkers import (
     CountedOnce,
     EndsInTime,
     NobodyHonestBlamed,
+    NoFalseBandwidth,
     SameForAll,
     SurvivorsFinish,
 )
@@ -124,6 +125,11 @@ def _no_hints(self: Round, now_s: float, sender: int, have: Any) -> Any:
     return _receive_have(self, now_s, sender, have)
 
 
+def _trust_bandwidth(self: Round, *args: Any, **named: Any) -> None:
+    """Any stated bandwidth is accepted."""
+    _init(self, *args, **named | {"refused": ()})
+
+
 _tick, _receive_have = Round.tick, Round._receive_have
 _init, _conclude = Round.__init__, Round._conclude
 _give_up, _keep, _receive = Averaging._give_up, Averaging._keep, Averaging._receive
@@ -142,6 +148,7 @@ SUITE: Final = (
     Planted("rounds are remembered for ever", Bounded, ((Averaging, "_keep", _forget_never),), 50),
     Planted("a message of a round that is over is a lie", NobodyHonestBlamed,
             ((Averaging, "_receive", _receive_blaming),)),
+    Planted("any bandwidth is accepted", NoFalseBandwidth, ((Round, "__init__", _trust_bandwidth),)),
     Planted("nobody takes over", SurvivorsFinish, ((Round, "_go_on", _go_on_never),), 52),
     Planted("the dead are exchanged with again", SurvivorsFinish, ((Round, "_conclude", _conclude_with_all),), 52),
     Planted("a group waits for everybody", AveragingGoesOn, ((Meetings, "_due_s", _never_due),)),

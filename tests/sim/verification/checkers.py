@@ -67,16 +67,22 @@ class CheckedOnce(checker.Checker):
     def __init__(self, world: VerificationWorld) -> None:
         super().__init__(world)
         self._known: set[Any] = set()
+        self._witness: dict[PeerID, PeerID | None] = {}
 
     @on(Check)
     def check(self, peer: AuditingPeer, effect: Check) -> None:
-        if (peer.peer_id, peer.life, effect.place, effect.member) in self._known:
+        work = peer.peer_id, peer.life, effect.place, effect.member
+        self._witness[peer.peer_id] = effect.witness
+        if work in self._known or (work, effect.witness) in self._known:
             raise self.broken(f"{peer.name} recomputes the work of member {effect.member} again")
 
     @on(Checked)
     def checked(self, peer: AuditingPeer, event: Checked) -> None:
-        if event.outcome != "unknown":
-            self._known.add((peer.peer_id, peer.life, event.place, event.member))
+        work = peer.peer_id, peer.life, event.place, event.member
+        if event.outcome in ("right", "wrong"):
+            self._known.add(work)
+        elif event.outcome != "unknown":  # only another accuser can supply what was missing
+            self._known.add((work, self._witness[peer.peer_id]))
 
 
 class Bounded(checker.Checker):
@@ -106,7 +112,10 @@ class NobodyHonestBlamed(checker.Checker):
 
 
 class LiarsAreFound(checker.Progress):
-    """Once faults end, whoever goes on handing in false work, or commits twice, is banned by everybody."""
+    """Once faults end, whoever goes on handing in false work, or commits twice, is banned by everybody.
+
+    One that withholds the proof is left out of exchanges instead.
+    """
 
     promise = "liars are found"
 

@@ -47,6 +47,7 @@ class Exchange:
     """Whose work is not used yet."""
     sums_twice: frozenset[PeerID] = frozenset()
     """They give one sum of their part here, and another there."""
+    last: bool = False
 
     def secret(self, peer: PeerID) -> bytes:
         return digest("secret", self.number, bytes(peer))

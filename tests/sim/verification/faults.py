@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from tests.sim.engine.faults import Faults, count, never, share
+from tests.sim.engine.faults import Faults, chance, count, never, share
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,3 +26,9 @@ class VerificationFaults(Faults):
     """Fewer than half of the peers whose work is used."""
     identities: int = count(8)
     """Newcomers that lie, which may be more than all others."""
+    withholding: bool = chance(0.5)
+    """One liar hides its false work by withholding inputs."""
+    decoys: bool = chance()
+    """Liars accuse each other of correct chunks."""
+    last_rounds: float = share(0.1)
+    """Share of the exchanges that are audited like a run's last one."""

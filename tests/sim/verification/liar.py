@@ -7,6 +7,8 @@
 | sums twice | gives one sum of its part here, another there |
 | judges falsely | clears liars, and accuses the honest |
 | judges twice | says guilty and not guilty |
+| withholds | submits false work and gives nobody the inputs that would prove it |
+| decoys | accuses a friend of a correct chunk, before a validator can name the false one |
 | silent | keeps its share of the randomness |
 | babbles | says what nobody has signed, about whom there is not, and in exchanges that it was not in |
 """
@@ -18,16 +20,18 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.verification.evidence import GUILTY, INNOCENT, verdict_matter
+from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
 from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict
-from murmura.protocols.verification.words import Word, sign
-from tests.sim.verification.exchange import RUN, SimSigner
+from murmura.protocols.verification.words import Word, digest, sign
+from tests.sim.verification.exchange import CHUNKS, RUN, Exchange, SimSigner
 
 FALSE_WORK: Final = "hands in false work"
 COMMITS_TWICE: Final = "commits twice"
 LIES: Final = (FALSE_WORK, COMMITS_TWICE, "judges falsely", "judges twice", "silent", "babbles")
 SUMS_TWICE: Final = "sums twice"
 """Besides one of the others."""
+WITHHOLDS: Final = "withholds"
+DECOYS: Final = "decoys"
 PROVABLE: Final = frozenset({FALSE_WORK, COMMITS_TWICE, SUMS_TWICE})
 """Found out sooner or later, whatever the others do."""
 
@@ -37,6 +41,14 @@ def contradiction_of(verdict: Verdict, peer: PeerID) -> Verdict:
     said = INNOCENT if verdict.guilty else GUILTY
     word = sign(SimSigner(peer), RUN, verdict_matter(verdict.said), said)
     return Verdict(verdict.place, verdict.accused, verdict.said, not verdict.guilty, word.signature)
+
+
+def decoy(exchange: Exchange, accuser: PeerID, friend: PeerID) -> Accusation:
+    """Return an accusation that names a correct chunk of false work."""
+    member, chunk = exchange.members.index(friend), (exchange.false[friend] + 1) % CHUNKS
+    commitment = exchange.told(accuser)[member].commitment
+    word = sign(SimSigner(accuser), RUN, charge_matter(commitment.said), digest(chunk))
+    return Accusation(commitment.place, member, commitment.said, chunk, word.signature)
 
 
 def babble(rng: random.Random, secret: bytes, place: bytes, said: Sequence[bytes]) -> Cast:

@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final
 
 from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.audit import Audit
-from murmura.protocols.verification.events import Check, Checked, ForgetPlace, Found, MeanAgreed
+from murmura.protocols.verification.events import (
+    Check,
+    Checked,
+    ForgetPlace,
+    Found,
+    MeanAgreed,
+    Outcome,
+    RoundEntered,
+)
 from murmura.protocols.verification.messages import Reveal, Verdict
 from tests.sim.engine.peer import SimPeer
 from tests.sim.verification.exchange import RUN, Exchange, SimSigner, verify
-from tests.sim.verification.liar import babble, contradiction_of
+from tests.sim.verification.liar import DECOYS, WITHHOLDS, babble, contradiction_of, decoy
 
 if TYPE_CHECKING:
     from tests.sim.verification.world import VerificationWorld
@@ -21,6 +29,8 @@ STRANGER: Final = PeerID(b"liar0000")
 _YOUNG: Final = 2
 """Exchanges in which everybody checks somebody."""
 _CHECK_S: Final = 3.0
+_DECOY_S: Final = 1.5
+"""By then all members know the exchange, and no validator has finished."""
 
 
 class AuditingPeer(SimPeer):
@@ -32,6 +42,7 @@ class AuditingPeer(SimPeer):
         super().__init__(world, peer_id)
         self.lies: frozenset[str] = frozenset()
         """Names in `liar.LIES`."""
+        self.checking: tuple[bytes, int] | None = None
         self.banned: set[PeerID] = set()
         """On the disk: it outlives the process."""
 
@@ -42,6 +53,9 @@ class AuditingPeer(SimPeer):
 
     def leave_in_order(self) -> None:
         self.gone()
+
+    def enter_round(self) -> None:
+        self.drive(self.core, RoundEntered(self.now_s))
 
     def agreed(self, exchange: Exchange) -> None:
         """The mean of an exchange that we were in counts."""
@@ -61,8 +75,22 @@ class AuditingPeer(SimPeer):
                 newcomers=newcomers,
                 sums=exchange.sums(self.peer_id),
                 young=exchange.number <= _YOUNG,
+                last=exchange.last,
             ),
         )
+        if DECOYS in self.lies:
+            self.later(_DECOY_S, self._decoy, exchange)
+
+    def _decoy(self, exchange: Exchange) -> None:
+        """The draw is public: if a friend is being checked, tell everybody but its validators."""
+        others = [self.world.peers[peer] for peer in exchange.members if peer != self.peer_id]
+        for friend in sorted(exchange.false.keys() - {self.peer_id}):
+            accusation = decoy(exchange, self.peer_id, friend)
+            work = accusation.place, accusation.accused
+            unaware = [peer for peer in others if peer.checking != work]
+            if unaware != others:
+                for peer in unaware:
+                    self.world.forge(self.peer_id, peer.peer_id, accusation)
 
     def take(self, source: PeerID, message: Any) -> None:
         if source not in self.banned:
@@ -70,7 +98,8 @@ class AuditingPeer(SimPeer):
 
     def do(self, effect: Any) -> None:
         match effect:
-            case Check():
+            case Check(place, member):
+                self.checking = place, member
                 self.later(_CHECK_S * self.slowness, self._check, effect)
             case Found(evidence):
                 self.world.proven(evidence)
@@ -105,7 +134,7 @@ class AuditingPeer(SimPeer):
     def _tell(self, checked: Checked) -> None:
         self.drive(self.core, checked)
 
-    def _outcome(self, check: Check) -> tuple[Literal["right", "wrong", "unknown"], int]:
+    def _outcome(self, check: Check) -> tuple[Outcome, int]:
         exchange = self.exchanges.get(check.place)
         if exchange is None:
             return "unknown", 0
@@ -117,7 +146,11 @@ class AuditingPeer(SimPeer):
             return "unknown", 0
         if self.world.lost_bases and self.rng.random() < self.world.lost_bases:
             return "unknown", 0
-        is_wrong = false is not None and check.chunk in (None, false)
+        is_wrong = false is not None and (check.whole or check.chunk in (None, false))
+        if is_wrong and WITHHOLDS in self.world.peers[member].lies:
+            return "withheld", 0
+        if not is_wrong and not self._gets_chunk(member):  # an outage looks the same
+            return "withheld", 0
         return ("wrong", false or 0) if is_wrong else ("right", 0)
 
     def _gets_chunk(self, witness: PeerID) -> bool:

@@ -11,6 +11,7 @@ from murmura.protocols.verification.audit import Audit
 from murmura.protocols.verification.drawing import draw_pairs
 from murmura.protocols.verification.events import Check, Found
 from murmura.protocols.verification.evidence import Judgement
+from murmura.protocols.verification.suspensions import Suspensions
 from tests.sim.engine.subject import Planted
 from tests.sim.verification.checkers import (
     Bounded,
@@ -50,7 +51,8 @@ def _any_signature(*args: Any) -> bool:
 
 def _check_again(self: Audit, place: Any, member: int, *args: Any) -> None:
     """Each accusation has the work recomputed."""
-    place.checked.discard(member)
+    place.checked.clear()
+    place.settled.discard(member)
     _want_check(self, place, member, *args)
 
 
@@ -58,6 +60,7 @@ def _look_again(self: Audit) -> Any:
     """Each liar that is found has everybody look at the same work once more."""
     for place in self._places.values():
         place.checked.clear()
+        place.settled.clear()
     return _check_everybody(self)
 
 
@@ -159,6 +162,15 @@ def _spare_newcomers(*args: Any, newcomers: Any, **named: Any) -> dict[int, int]
     return {validator: target for validator, target in pairs.items() if target not in newcomers}
 
 
+def _check_one_chunk(*args: Any, whole: bool) -> Check:
+    """A judge compares only the chunk that the accuser names."""
+    return Check(*args)
+
+
+def _never_suspend(self: Suspensions, peer: Any) -> None:
+    """Withholding has no consequence."""
+
+
 _checked, _receive_verdict = Audit._checked, Audit._receive_verdict
 _check_everybody = Audit._check_everybody
 _receive_accusation, _receive_reveal = Audit._receive_accusation, Audit._receive_reveal
@@ -166,6 +178,8 @@ _decide, _draw, _want_check = Audit._decide, Audit._draw, Audit._want_check
 
 SUITE: Final = (
     Planted("an accusation is believed", OnlyLiarsBanned, ((Audit, "_receive_accusation", _believe),), 7),
+    Planted("one correct chunk acquits", OnlyLiarsBanned, ((audit, "Check", _check_one_chunk),)),
+    Planted("withholding has no consequence", LiarsAreFound, ((Suspensions, "suspend", _never_suspend),)),
     Planted("fewer than half decide", ProofHolds, ((Audit, "_decide", _decide_by_half),)),
     Planted("half of the members decide", ProofHolds, ((Audit, "_decide", _decide_by_exactly_half),)),
     Planted("who is cleared is convicted", ProofHolds, ((Audit, "_decide", _convict_the_cleared),), 10),

@@ -14,7 +14,15 @@ from tests.sim.engine.world import World
 from tests.sim.verification.checkers import ALL, Banned
 from tests.sim.verification.exchange import CHUNKS, RUN, Exchange, verify
 from tests.sim.verification.faults import VerificationFaults
-from tests.sim.verification.liar import COMMITS_TWICE, FALSE_WORK, LIES, PROVABLE, SUMS_TWICE
+from tests.sim.verification.liar import (
+    COMMITS_TWICE,
+    DECOYS,
+    FALSE_WORK,
+    LIES,
+    PROVABLE,
+    SUMS_TWICE,
+    WITHHOLDS,
+)
 from tests.sim.verification.peer import STRANGER, AuditingPeer
 
 _FALSE_SHARE: Final = 0.7
@@ -68,6 +76,15 @@ class VerificationWorld(World[AuditingPeer]):
         for peer in self.peers.values():
             if peer.lies and peer.peer_id not in self.newcomers and summing.random() < _SUMS_SHARE:
                 peer.lies |= {SUMS_TWICE}
+        lying = [p for p in self.peers.values() if p.lies and p.peer_id not in self.newcomers]
+        if faults.withholding and lying:
+            lying[0].lies = frozenset({FALSE_WORK, WITHHOLDS})
+        if faults.decoys and lying:
+            lying[-1].lies |= {DECOYS}
+        self._ends = source(seed, "which rounds are last")
+        self._last_rounds = faults.last_rounds
+        self._left_out: set[PeerID] = set()
+        """Withholding liars that an exchange has excluded."""
 
     def make_peer(self, peer_id: PeerID, index: int | None) -> AuditingPeer:
         peer = AuditingPeer(self, peer_id)
@@ -80,7 +97,7 @@ class VerificationWorld(World[AuditingPeer]):
         self._exchange()
 
     def mend(self) -> None:
-        self._missed_ends = self.lost_bases = 0.0
+        self._missed_ends = self.lost_bases = self._last_rounds = 0.0
         self.clock.after(0.0, self.advanced)  # nothing is expected where nobody lies
 
     def described(self) -> str:
@@ -102,7 +119,7 @@ class VerificationWorld(World[AuditingPeer]):
     def _exchange(self) -> None:
         """Let an exchange count, if most of those whose work is used are honest: else nothing is promised."""
         self.clock.after(self.exchange_s, self._exchange)
-        peers = sorted(self.present(), key=lambda peer: peer.peer_id)
+        peers = self._admit(sorted(self.present(), key=lambda peer: peer.peer_id))
         if not self._can_judge(peers):
             return
         self._exchanges += 1
@@ -118,10 +135,21 @@ class VerificationWorld(World[AuditingPeer]):
             },
             self.newcomers,
             frozenset(peer.peer_id for peer in peers if SUMS_TWICE in peer.lies),
+            last=self._ends.random() < self._last_rounds,
         )
         for peer in peers:
             if chance.random() >= self._missed_ends:
                 peer.later(chance.random(), peer.agreed, exchange)
+
+    def _admit(self, peers: Sequence[AuditingPeer]) -> list[AuditingPeer]:
+        """Begin a round, and return the members that no honest one has suspended."""
+        for peer in peers:
+            peer.enter_round()
+        honest = [peer.core for peer in peers if peer.peer_id not in self.liars]
+        refused = [p for p in peers if any(p.peer_id in core.suspended for core in honest)]
+        self._left_out.update(peer.peer_id for peer in refused if WITHHOLDS in peer.lies)
+        self.advanced()
+        return [peer for peer in peers if peer not in refused]
 
     def _can_judge(self, peers: Sequence[AuditingPeer]) -> bool:
         judges = [peer.peer_id for peer in peers if peer.peer_id not in self.newcomers]
@@ -145,12 +173,13 @@ class VerificationWorld(World[AuditingPeer]):
     @property
     def progress(self) -> int:
         honest = [peer for peer in self.peers.values() if peer.peer_id not in self.liars]
-        return sum(all(liar in peer.banned for peer in honest) for liar in self.liars)
+        banned = {liar for liar in self.liars if all(liar in peer.banned for peer in honest)}
+        return len(banned | self._left_out)
 
     def expected(self) -> int:
         """All whose lies can be proven, and who are there to lie."""
-        lying = [peer for peer in self.present() if peer.lies & PROVABLE]
-        return self.progress + len(lying)
+        lying = {peer.peer_id for peer in self.present() if peer.lies & PROVABLE}
+        return self.progress + len(lying - self._left_out)
 
     def lost(self) -> str | None:
         if not self._can_judge(self.present()):

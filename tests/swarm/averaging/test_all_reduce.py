@@ -614,3 +614,15 @@ def test_an_answer_that_is_larger_than_a_chunk_is_not_received() -> None:
         assert max(received) < 1_000_000
 
     play(3, script, codec="int8")
+
+
+def test_a_member_that_states_an_impossible_bandwidth_is_left_out() -> None:
+    async def script(group: Group) -> None:
+        liar, relayed = group.nodes[:2]
+        liar.averager._bandwidth = lambda: 3e7
+        relayed.averager._bandwidth = lambda: 5e6
+        for result in done((await group.average(vectors_for(4)))[1:]):
+            assert result.left_out == (liar.peer_id,)
+        assert not any(node.guard.faults() for node in group.nodes)
+
+    play(4, script, bandwidth=lambda: 1e7, bandwidth_max=1e7)

@@ -10,10 +10,19 @@ import torch
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.verified import VerifiedHolder
 from murmura.swarm.learner.learner import Learner
-from tests.attacks.swarm import RUN, SPEC, TASK, Swarm, play
+from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
+from tests.attacks.swarm import RUN, SPEC, TASK, Node, Swarm, play
 from tests.fakes.signer import SeededSigner
 
 pytestmark = pytest.mark.trio
+
+
+def vectors_kept(node: Node) -> float:
+    vectors = float(len(node.holder._bases))
+    for kept in node.verifier._kept.values():
+        received = sum(chunk.data.nbytes for chunk in kept.received.values())
+        vectors += 1 + (kept.mean is not None) + received / kept.vector.nbytes
+    return vectors
 
 
 def test_the_honest_check_each_other_and_find_nothing(tmp_path: Path) -> None:
@@ -24,6 +33,9 @@ def test_the_honest_check_each_other_and_find_nothing(tmp_path: Path) -> None:
         await swarm.until(lambda: sum(node.verifier.core.checks for node in swarm.nodes) >= 5)
         await swarm.until(lambda: all(node.peer.core.rounds >= 5 for node in swarm.nodes))
         assert not any(node.proven or node.guard.faults() for node in swarm.nodes)
+        for node in swarm.nodes:
+            assert not any(other.me in node.verifier.core.suspended for other in swarm.nodes)
+            assert AUDIT_VECTORS / 2 < vectors_kept(node) <= AUDIT_VECTORS
 
     play(tmp_path, script)
 

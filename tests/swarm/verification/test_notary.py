@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -12,11 +13,19 @@ import torch
 import trio
 
 from murmura.node.host.identity import verify_signature
-from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.exchange import Exchange, _hash
-from murmura.swarm.averaging.notary import NotCommittedError
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.averaging.exchange import (
+    Bytes,
+    Exchange,
+    ExchangeFailedError,
+    _hash,
+    digest_of,
+    fetch_mean,
+)
+from murmura.swarm.averaging.notary import NotCommittedError, OwnUpdate
 from murmura.swarm.calls import Caller
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.tensors.wire import to_wire
@@ -187,3 +196,51 @@ def test_another_machines_numbers_are_right_and_a_lie_is_not() -> None:
         assert not differs(rounded, chunk, within=TOLERANCE)
     assert differs(true * (1 - 20 * TOLERANCE), 1, within=TOLERANCE * DOUBT)
     assert differs(torch.full_like(true, float("nan")), 0, within=TOLERANCE)
+
+
+def test_no_stated_bandwidth_gains_a_larger_part(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def script(group: Group) -> None:
+        core = group.nodes[0].averager.core
+        want = core._want
+        monkeypatch.setattr(core, "_want", lambda e: want(dataclasses.replace(e, bandwidth=4e7)))
+        done(await group.average(vectors_for(4, 8000)))
+        (kept,) = group.nodes[1].averager._tools.notary._kept.values()
+        assert [len(kept.chunks_of(peer)) for peer in kept.members] == [2] * 4
+
+    play(4, script, notary_of=notaries(tmp_path), bandwidth=lambda: 1e7)
+
+
+def test_a_fetched_mean_must_be_signed_by_its_owners_and_plausible(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Averager, "_forget", lambda self, round_id: None)
+    vectors = vectors_for(3, 300)
+
+    async def script(group: Group) -> None:
+        done(await group.average(vectors))
+        holder, asker = group.nodes[0], await group.add()
+        ((round_id, held),) = holder.averager._held.items()
+        true, members = held.mean, held.exchange.effect.members
+
+        async def fetch(own: torch.Tensor = vectors[1], **changes: Any) -> Any:
+            held.mean = dataclasses.replace(true, **changes)
+            digests = tuple(map(digest_of, held.mean.chunks))
+            effect = FetchMean(
+                round_id, true.exchange, "model", 1, members, digests, (holder.peer_id,), 60.0
+            )
+            return await fetch_mean(
+                asker.averager._tools, effect, 300, Bytes(), OwnUpdate(own, 1.0, members)
+            )
+
+        assert (await fetch()).signatures == true.signatures
+        with pytest.raises(ExchangeFailedError, match="signature"):
+            await fetch(chunks=true.chunks[::-1])
+        with pytest.raises(ExchangeFailedError, match="signature"):
+            await fetch(signatures={})  # as an earlier release answers
+        with pytest.raises(ExchangeFailedError, match="far from"):
+            await fetch(vectors[1] / 1000)
+        assert not asker.guard.faults()
+
+    play(3, script, notary_of=notaries(tmp_path))
