@@ -170,7 +170,7 @@ class Progress:
     """That take part, as far as this node knows, itself included."""
     waiting_for: str | None = None
     resting: bool = False
-    """No step is due, though nothing is wrong: it waits for the peers to begin with, or for somebody to ask."""
+    """No step is due, though nothing is wrong: it waits for the peers to begin with, for somebody to ask, or for a long step."""
     problems: tuple[str, ...] = ()
     """What a person should look at."""
     diverged: bool = False

@@ -135,7 +135,4 @@ def _finished(node: WatchedNode) -> dict[str, Any]:
 
 
 def _downloaded_bytes(state_dir: Path) -> int:
-    models = (folder for folder in state_dir.glob("runs/*/model") if not folder.is_symlink())
-    return sum(
-        512 * file.stat().st_blocks for model in models for file in model.glob("*.safetensors*")
-    )
+    return sum(512 * file.stat().st_blocks for file in state_dir.glob("models/*/*.safetensors*"))

@@ -1,7 +1,4 @@
-"""Read a model's weights one tensor at a time, under the names that its network uses.
-
-Files are read instead of mapped, because mapped pages would count as the process's memory.
-"""
+"""Read a model's weights one tensor at a time, under the names that its network uses."""
 
 from __future__ import annotations
 
@@ -13,12 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import torch
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.progress import advance, check_interrupt
+from murmura.swarm.hosting.progress import check_interrupt
 from murmura.swarm.huggingface.frozen import freeze
+from murmura.swarm.state.tensor_file import TensorReader
 
 
 class Weights:
@@ -36,10 +34,8 @@ class Weights:
 
         self._network = network
         self._folder = files[0].parent
-        self._files: dict[str, Path] = {}
-        for path in files:
-            with _opened(path) as file:
-                self._files |= dict.fromkeys(file.keys(), path)
+        with _reading(self._folder):
+            self._files = {key: file for file in map(TensorReader, files) for key in file.entries}
         rules = get_model_conversion_mapping(network)
         renamings = [rule for rule in rules if isinstance(rule, loading.WeightRenaming)]
         converters = [rule for rule in rules if isinstance(rule, loading.WeightConverter)]
@@ -82,11 +78,9 @@ class Weights:
         return tensor.contiguous()
 
     def _read(self, key: str) -> Tensor:
-        advance()
         check_interrupt()
-        with _opened(self._files[key]) as file:
-            tensor: Tensor = file.get_tensor(key)
-        return tensor
+        with _reading(self._folder):
+            return self._files[key].read(key)
 
     def _misfit(self, reason: str) -> DataError:
         return DataError(f"the weights in {self._folder} do not fit their config: {reason[:200]}")
@@ -123,9 +117,8 @@ def _ends(network: Any) -> tuple[nn.Module, nn.Module]:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[Any]:
+def _reading(folder: Path) -> Iterator[None]:
     try:
-        with safe_open(path, framework="pt", backend="pread") as file:
-            yield file
+        yield
     except (SafetensorError, OSError) as error:
-        raise DataError(f"the weights in {path.parent} cannot be read: {error}") from error
+        raise DataError(f"the weights in {folder} cannot be read: {error}") from error

@@ -235,7 +235,8 @@ class PipelineMode:
             samples_per_second=self._samples_per_second(),
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
-            resting=ledger is not None and self._waits_to_begin(ledger),
+            resting=peer is not None
+            and (self._waits_to_begin(peer.ledger) or peer.progress.is_advancing),
             diverged=bool(diverged),
             problems=tuple(
                 filter(

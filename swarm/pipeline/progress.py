@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -92,11 +93,24 @@ class ProgressService:
         self._feed = feed
         self._is_stalled = is_stalled
         self._reduced_bytes = reduced_bytes
+        self._advanced_s = -math.inf
+
+    @property
+    def is_advancing(self) -> bool:
+        """Some stage has recently reported work on a long step."""
+        return trio.current_time() < self._advanced_s + self._ledger().settings.lease_s / 2
+
+    def _take(self, peer: PeerID, report: ProgressReport) -> None:
+        ledger, now_s = self._ledger(), trio.current_time()
+        is_relayed = peer == ledger.leader_peer != ledger.me
+        if is_relayed or (report.working and peer in ledger.view):
+            self._advanced_s = now_s
+        self._feed(Progressed(now_s, peer, report))
 
     async def answer(self, incoming: Incoming) -> Answer:
         call = progress_call_untrusted(incoming.message)
         if isinstance(call, ProgressReport):
-            self._feed(Progressed(trio.current_time(), incoming.peer, call))
+            self._take(incoming.peer, call)
         elif self._is_stalled() or not self.work.has(incoming.peer, call):
             raise Refusal("not-here", "that call is not making progress here")
         return Answer()
@@ -118,7 +132,13 @@ class ProgressService:
                 reduced_bytes=self._reduced_bytes(),
             )
             if leader == ledger.me:
-                self._feed(Progressed(trio.current_time(), leader, report))
+                self._take(leader, report)
+                async with trio.open_nursery() as nursery:  # so that idle stages stay healthy
+                    for member in ledger.view.members if self.is_advancing else ():
+                        if member.peer != leader:
+                            nursery.start_soon(
+                                _confirmed, self._caller, member.peer, report, period_s
+                            )
             elif report.working or report.reduced_bytes:
                 await _confirmed(self._caller, leader, report, 2 * period_s)
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import torch
 import trio
-from safetensors import SafetensorError, safe_open
+from safetensors import SafetensorError
 from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
@@ -51,6 +51,7 @@ from murmura.swarm.state.start_calls import (
     StartReply,
     start_reply_untrusted,
 )
+from murmura.swarm.state.tensor_file import TensorReader
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
 
 log = logging.getLogger(__name__)
@@ -361,9 +362,8 @@ def _amended(start: StartSpec, folder: Path, specs: Mapping[str, TensorSpec]) ->
         with path.open("rb") as raw:
             if hashlib.file_digest(raw, "sha256").hexdigest() != start.sha256:
                 raise StartMisfitError(f"{path} is damaged: delete it, and restart the node")
-        with safe_open(path, framework="pt", backend="pread") as file:
-            names = (name for name in specs if name.startswith(prefix))
-            tensors = {name: file.get_tensor(name.removeprefix(prefix)) for name in names}
+        file, names = TensorReader(path), (name for name in specs if name.startswith(prefix))
+        tensors = {name: file.read(name.removeprefix(prefix)) for name in names}
     except (OSError, SafetensorError) as error:
         raise StartMisfitError(f"the amendment's parameters cannot be read: {error}") from error
     for name, tensor in tensors.items():

@@ -1,12 +1,19 @@
-"""Write safetensors files as a stream. The library's writer needs all tensors in memory at once."""
+"""Write and read safetensors files in blocks.
+
+The library's writer needs all tensors at once. Its readers map the file, which counts as resident
+memory, or hold the GIL for a whole tensor, which stops the event loop.
+"""
 
 from __future__ import annotations
 
 import json
 import struct
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+import torch
+from safetensors import SafetensorError, safe_open
 from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError
@@ -19,6 +26,7 @@ _DTYPES: Final = {
     "float32": "F32", "float16": "F16", "bfloat16": "BF16", "float64": "F64",
     "int8": "I8", "int16": "I16", "int32": "I32", "int64": "I64", "uint8": "U8", "bool": "BOOL",
 }  # fmt: skip
+_NAMES: Final = {code: name for name, code in _DTYPES.items()}
 
 
 def header_of(specs: Mapping[str, TensorSpec], metadata: Mapping[str, str]) -> bytes:
@@ -51,3 +59,26 @@ def write_safetensors(
             raise LocalProtocolError(f"{name} is {spec_of(tensor)}, but the header says {spec}")
         for block in spool.blocks(tensor.contiguous()):
             write_all(file, bytes_of(block))
+
+
+class TensorReader:
+    """One file, whose header the library has validated. Raises SafetensorError and OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        with safe_open(path, framework="pt", backend="pread"), path.open("rb") as file:
+            self.entries = json.loads(file.read(struct.unpack("<Q", file.read(8))[0]))
+            self._data_start = file.tell()
+        self.entries.pop("__metadata__", None)
+
+    def read(self, name: str) -> Tensor:
+        entry = self.entries.get(name)
+        if entry is None or entry["dtype"] not in _NAMES:
+            raise SafetensorError(f"{name} is missing, or of an unsupported type")
+        tensor = torch.empty(entry["shape"], dtype=getattr(torch, _NAMES[entry["dtype"]]))
+        with self._path.open("rb") as file:
+            file.seek(self._data_start + entry["data_offsets"][0])
+            for block in spool.blocks(tensor):
+                if file.readinto(block.view(torch.uint8).numpy().data) != block.nbytes:
+                    raise SafetensorError(f"the file ends within {name}")
+        return tensor

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import MagicMock
 
 import pytest
 import trio
@@ -63,3 +65,38 @@ def test_only_the_first_leased_call_extends_a_lease() -> None:
             pass
         reported.append(work.take_microbatches())
     assert reported == [0, 0b100, 0]
+
+
+def test_an_idle_stage_hears_of_a_long_step_until_it_stalls() -> None:
+    peers, view, services = [SeededSigner(n).peer_id for n in range(3)], MagicMock(), []
+    view.members = [SimpleNamespace(peer=peer) for peer in peers]
+    view.__contains__.return_value = True
+    shared = {
+        "settings": SimpleNamespace(reduce_s=60, lease_s=60),
+        "record": SimpleNamespace(step=0, index=0),
+        "leader_peer": peers[0],
+        "view": view,
+    }
+
+    async def main() -> None:
+        async with MemoryNetwork.open() as network, trio.open_nursery() as nursery:
+            for host in map(network.join, peers):
+                service = ProgressService(
+                    Caller(host, hello=Hello()),
+                    ledger=lambda me=host.peer_id: SimpleNamespace(me=me, **shared),
+                    feed=lambda _: None,
+                    is_stalled=lambda: trio.current_time() > 300,
+                    reduced_bytes=int,
+                )
+                await Service(
+                    host, PROGRESS_SERVICE, answer=service.answer, accept=lambda *_: None
+                ).start()
+                nursery.start_soon(service.run)
+                services.append(service)
+            with services[1].work.tracking(TRAINER, CALL, leased=True):
+                for expected in (True, False):
+                    await trio.sleep(200)
+                    assert [service.is_advancing for service in services] == [expected] * 3
+            nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
