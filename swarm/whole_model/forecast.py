@@ -40,6 +40,11 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
         shared += device + AUDIT_VECTORS * vector
     activations = footprint.Activations.of(model, cut)
     microbatch = max(model.context, footprint.microbatch_tokens(model, None, on_cpu=True))
+    most = activations.size(
+        min(microbatch, run.training.batch * model.context), footprint.Savings()
+    )
+    # Members of a verified run must compute alike, so none adapts its steps to its memory.
+    least = most if run.security.verify else activations.size_within(model.context, 0)
     return (
         Forecast(
             "the whole model",
@@ -48,9 +53,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
             device_bytes=device,
             # The model is loaded on the host, and swapped there to evaluate other parameters.
             host_bytes=max(weights, shared + vector),
-            activation_bytes_min=activations.size_within(model.context, 0),
-            activation_bytes_max=activations.size(
-                min(microbatch, run.training.batch * model.context), footprint.Savings()
-            ),
+            activation_bytes_min=least,
+            activation_bytes_max=most,
         ),
     )

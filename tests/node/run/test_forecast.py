@@ -87,3 +87,4 @@ def test_a_verified_run_counts_its_second_learner_and_audit_copies() -> None:
     (verified,) = forecasts(run_from_plain(plain | {"security": {"verify": True}}, source="test"))
     extra = verified.memory_bytes - unverified.memory_bytes
     assert extra == unverified.device_bytes + AUDIT_VECTORS * 4 * verified.parameters
+    assert verified.activation_bytes_min == unverified.activation_bytes_max

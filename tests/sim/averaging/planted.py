@@ -148,7 +148,7 @@ SUITE: Final = (
     Planted("rounds are remembered for ever", Bounded, ((Averaging, "_keep", _forget_never),), 50),
     Planted("a message of a round that is over is a lie", NobodyHonestBlamed,
             ((Averaging, "_receive", _receive_blaming),)),
-    Planted("any bandwidth is accepted", NoFalseBandwidth, ((Round, "__init__", _trust_bandwidth),)),
+    Planted("any bandwidth is accepted", NoFalseBandwidth, ((Round, "__init__", _trust_bandwidth),), 13),
     Planted("nobody takes over", SurvivorsFinish, ((Round, "_go_on", _go_on_never),), 52),
     Planted("the dead are exchanged with again", SurvivorsFinish, ((Round, "_conclude", _conclude_with_all),), 52),
     Planted("a group waits for everybody", AveragingGoesOn, ((Meetings, "_due_s", _never_due),)),

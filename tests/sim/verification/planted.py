@@ -178,8 +178,8 @@ _decide, _draw, _want_check = Audit._decide, Audit._draw, Audit._want_check
 
 SUITE: Final = (
     Planted("an accusation is believed", OnlyLiarsBanned, ((Audit, "_receive_accusation", _believe),), 7),
-    Planted("one correct chunk acquits", OnlyLiarsBanned, ((audit, "Check", _check_one_chunk),)),
-    Planted("withholding has no consequence", LiarsAreFound, ((Suspensions, "suspend", _never_suspend),)),
+    Planted("one correct chunk acquits", OnlyLiarsBanned, ((audit, "Check", _check_one_chunk),), 45),
+    Planted("withholding has no consequence", LiarsAreFound, ((Suspensions, "suspend", _never_suspend),), 3),
     Planted("fewer than half decide", ProofHolds, ((Audit, "_decide", _decide_by_half),)),
     Planted("half of the members decide", ProofHolds, ((Audit, "_decide", _decide_by_exactly_half),)),
     Planted("who is cleared is convicted", ProofHolds, ((Audit, "_decide", _convict_the_cleared),), 10),
