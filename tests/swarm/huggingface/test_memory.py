@@ -63,12 +63,14 @@ def gradients(module):
 
     def keep(tensor):
         if type(tensor) is torch.Tensor and not isinstance(tensor._base, torch.nn.Parameter):
-            kept[tensor.untyped_storage().data_ptr()] = tensor.untyped_storage().nbytes()
+            kept[tensor.untyped_storage().data_ptr()] = tensor.untyped_storage()
         return tensor.detach()
 
     with torch.autograd.graph.saved_tensors_hooks(keep, lambda tensor: tensor):
         value = loss.example_losses(module, TOKENS, targets).mean()
-    return (value, torch.autograd.grad(value, list(trained(module).values()))), sum(kept.values())
+    return (value, torch.autograd.grad(value, list(trained(module).values()))), sum(
+        map(len, kept.values())
+    )
 
 
 @pytest.mark.parametrize("family", ARCHITECTURES)
