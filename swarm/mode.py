@@ -133,6 +133,8 @@ class RunContext:
     """Told of evidence that a peer has lied (`protocols.verification.evidence`): the node bans it, and tells the others."""
     contributions: Ledger = field(default_factory=Ledger)
     """Takes the work that the mode accepts from each member."""
+    members_known: int = 0
+    """Other members that this node remembers from before it started."""
     fitting_stages: tuple[int, ...] = ()
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None

@@ -187,7 +187,7 @@ class Drafter:
         except (DataError, OSError) as error:
             raise ConfigError(str(error)) from error
         for line in (*report.lines(), *summary_of(found)):
-            self.say(line)
+            self.say(line.replace("murmura new PATH --context", "murmura amend --context"))
         if not found.data.training_sequences or (
             run.training.evaluate_every and not len(found.corpus.validation)
         ):

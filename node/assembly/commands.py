@@ -162,7 +162,7 @@ class _Commands:
         raise ControlError(
             "not-now",
             "this node has no model to export yet",
-            "it has one once `murmura status` says syncing or serving",
+            "it has one once `murmura status` says serving; if it is paused, use `murmura resume`",
         )
 
     async def bans(self, params: Params) -> dict[str, Any]:

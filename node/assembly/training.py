@@ -42,6 +42,7 @@ from murmura.node.run.own_files import with_own_files
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Service
+from murmura.protocols.invite import check_address
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec, ScriptExpertsSpec, TextSpec
 from murmura.protocols.validation import best_model_warnings
@@ -150,6 +151,7 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         keeper=node.checkpoints,
         unix_s=node.network.unix_s,
         is_relayed=node.is_relayed,
+        members_known=len(set(map(check_address, node.membership.remembered)) - {node.peer_id}),
         contributions=node.ledger,
     )
 

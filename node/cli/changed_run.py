@@ -25,6 +25,7 @@ from murmura.protocols.run import ExamplesSpec, RunSpec, TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown_lines
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.state.best_files import read_history
 from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, scan
 from murmura.swarm.state.start import whole_starts
 
@@ -38,6 +39,7 @@ class Stored:
     """A run that has trained on this machine, with its amendments applied."""
 
     run: RunSpec
+    original: RunSpec
     checkpoints: list[Checkpoint]
 
     @classmethod
@@ -45,15 +47,18 @@ class Stored:
         if run_id is None or not paths.kept_run(run_id).exists():
             return None
         folder = paths.run_dir(run_id)
-        run = Store(folder, read_run_file(folder / KEPT_RUN)).newest().run
+        original = read_run_file(folder / KEPT_RUN)
+        run = Store(folder, original).newest().run
         checkpoints, _ = scan(folder / FOLDER, run_id)
-        return cls(run, checkpoints) if checkpoints or run.amendment else None
+        return cls(run, original, checkpoints) if checkpoints or run.amendment else None
+
+    @property
+    def step(self) -> int:
+        step = max((c.manifest.version for c in self.checkpoints), default=self.run.first_step)
+        return min(step, self.run.training.steps)
 
     def __str__(self) -> str:
-        step = max((c.manifest.version for c in self.checkpoints), default=self.run.first_step)
-        return (
-            f"the run {self.run.name}, which has reached step {min(step, self.run.training.steps)}"
-        )
+        return f"the run {self.run.name}, which has reached step {self.step}"
 
 
 def run_file_to_use(file: Path, new: RunSpec, paths: Paths, *, start_over: bool) -> Path:
@@ -63,7 +68,9 @@ def run_file_to_use(file: Path, new: RunSpec, paths: Paths, *, start_over: bool)
     old = next(_predecessors(file, new, paths), None)
     if old is None:
         return file
-    found = {k: v for k, v in differences(old.run, new).items() if k not in _LENGTH_KEYS}
+    # What still has its original value is not an edit, even if an amendment has changed it since.
+    edited = differences(old.original, new).keys() - _LENGTH_KEYS
+    found = {key: change for key, change in differences(old.run, new).items() if key in edited}
     if old.run.amendment and not start_over and found.keys() <= {"optimizer.lr_min"}:
         return paths.kept_run(old.run.run_id)
     options = {
@@ -88,13 +95,14 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
       kept: the run file that was generated for this place, if it exists.
     """
     original = read_run_file(kept, known=lambda _: True) if kept.exists() else None
-    old = Stored.of(paths, original.run_id if original else last_run_of(paths))
+    own = Stored.of(paths, original.run_id) if original else None
+    old = own or Stored.of(paths, last_run_of(paths))
     if old is None:
         return None
-    is_amended = old.run.data != read_run_file(paths.kept_run(old.run.run_id)).data
+    is_amended = old.run.data != old.original.data
     if is_amended and not start_over and not _mismatch(old.run, place):
         return paths.kept_run(old.run.run_id)
-    if original is not None and (reason := _mismatch(original, "")):
+    if own and original and (reason := _mismatch(original, "")):
         previous = kept.with_suffix(".previous")
         _explain(
             f"the text has changed since the start of {old}:\n  {reason}",
@@ -136,6 +144,10 @@ def _explain(what: str, old: Stored, paths: Paths, amend: str, edit: str) -> Non
         "--data" not in amend or isinstance(run.data, ExamplesSpec)
     )
     if amend and can_amend:
+        if run.shares_steps and read_history(paths.run_dir(run.run_id) / FOLDER).warnings:
+            amend += " --rewind best"  # the last weights are overfitted
+        elif old.step >= run.training.steps and not {"--steps", "--passes"} & {*amend.split()}:
+            amend += f" --steps +{max(1, run.training.steps // 4)}"
         first = "" if run.run_id == last_run_of(paths) else f"{resume}, then "
         raise ConfigError(
             what,

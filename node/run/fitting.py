@@ -58,7 +58,8 @@ class Fitter:
         """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
         chosen = self._first(self._cheaper(wanted))
         if chosen is None:
-            raise ConfigError(self._shortfall(wanted), self._alternatives(wanted))
+            *_, smallest = self._cheaper(wanted)
+            raise ConfigError(self._shortfall(smallest), self._alternatives(wanted))
         if chosen.flags != wanted.flags:
             say(f"Memory: {self._shortfall(wanted)}, so the run uses {chosen.flags}")
             say(f"  Otherwise, {self._alternatives(wanted, besides=chosen)}")

@@ -56,6 +56,7 @@ log = logging.getLogger(__name__)
 _FIRST_LOOK_S: Final = 3.0
 """Claims of others are waited for so long before a partition is claimed."""
 _LOOK_S: Final = 1.0
+_REGROUP_S: Final = 90.0
 _LEAVE_S: Final = 15.0
 _HEADER_BYTES: Final = 64 * 1024
 _LIST_BYTES: Final = 4 << 20
@@ -184,6 +185,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
                 await self._prepare_without_data(resources)
+            await self._regroup()
             assert self._model is not None
             self._peer = self._open_peer(resources, self._model, founds=founds and not self._kept)
             self._kept = True
@@ -198,6 +200,20 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 await trio.sleep_forever()
             finally:
                 self._peer = None
+
+    async def _regroup(self) -> None:
+        """After an amendment, wait for members with their own data: the first one back would skew the model."""
+        run, context = self._run, self._context
+        is_due = (
+            self._step == run.first_step if run.shares_steps else self._step != run.training.steps
+        )
+        if run.amendment is None or not isinstance(run.data, OwnDataSpec) or not is_due:
+            return
+        with trio.move_on_after(_REGROUP_S):
+            while (missing := context.members_known - len(self._claims)) > 0:
+                context.life.needs_state(self.name, f"waiting for members to restart: {missing}")
+                self._presence.look_now()
+                await trio.sleep(_LOOK_S)
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """Read the data, claim a partition of it, and open the model. False when that cannot be."""

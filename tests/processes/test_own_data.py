@@ -37,6 +37,7 @@ def test_a_run_on_own_data_is_extended_and_rewound(tmp_path_factory):
         started.append(member := Daemon(folder / "1", *FLAGS))
         amend(owner, "--steps", "+8", "--lr", "0.01", "--rewind", "16")
         assert finished([owner, member], 1) == {32}
+        assert member.ask("status")["services"]["collective"]["steps_trained"] > 0
         assert "200 of 200 rows used" in member.command("status").stdout
         assert torch.equal(shared := weights(owner), weights(member))
         assert not torch.equal(shared, weights(member, "export", "--personal"))

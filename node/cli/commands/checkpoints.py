@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,7 +19,7 @@ from murmura.node.history.model_card import write_credits
 from murmura.node.host.clock import unix_s
 from murmura.node.modes import info_of
 from murmura.node.run import model_store
-from murmura.node.run.disk import checkpoint_bytes, checkpoint_folders
+from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
 from murmura.node.run.export_options import check_options
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
@@ -41,6 +41,9 @@ from murmura.swarm.state.checkpoint import (
     verify,
 )
 from murmura.swarm.state.start import AMENDMENTS, whole_starts
+
+if TYPE_CHECKING:
+    from murmura.node.amendments.store import Store
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +141,12 @@ def list_command(
         click.echo(f"refused: {row['path']}: {row['reason']}", err=True)
     if not rows:
         click.echo("no checkpoints here", err=True)
+    for run in runs:
+        earlier = (scan(path, run.run_id)[0] for path in run.folder.glob(f"{EARLIER}/*/{FOLDER}"))
+        if steps := sorted({c.manifest.version for found in earlier for c in found}):
+            click.echo(
+                f"{str(run.run_id)[:8]}  steps from before amendments, for `murmura amend --rewind STEP`: {steps}"
+            )
     told: set[str] = set()
     for start in starts:
         if start.run not in told:
@@ -302,6 +311,9 @@ def _export(
             " `murmura run` resumes the run or catches up with its peers"
         )
     warnings += write_credits(path, spec, facts["step"], read_ledger(runs[0].folder).entries)
+    store = _amendments(runs[0].folder, spec.run_id)
+    if store is not None and store.newest().phases != store.active().phases:
+        warnings.append("this model is from before the last amendment, which `murmura run` applies")
     for warning in warnings:
         click.echo(warning, err=True)
     return facts
@@ -386,16 +398,24 @@ def _runs(
 
 
 def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
+    store = _amendments(folder, run_id)
+    return _original(folder, run_id) if store is None else store.active().run
+
+
+def _original(folder: Path, run_id: RunID) -> RunSpec | None:
     try:
         raw = (folder / "run.msgpack").read_bytes()
-        original = with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
+        return with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
     except (OSError, RemoteProtocolError):
         return None
-    if not (folder / AMENDMENTS).exists():
-        return original
+
+
+def _amendments(folder: Path, run_id: RunID) -> Store | None:
+    if not (folder / AMENDMENTS).exists() or (original := _original(folder, run_id)) is None:
+        return None
     from murmura.node.amendments.store import Store  # loads cryptography
 
-    return Store(folder, original).active().run
+    return Store(folder, original)
 
 
 def _row(

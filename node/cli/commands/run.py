@@ -188,7 +188,8 @@ def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Ef
             amended = run_file_for_text(text, kept, effective.paths, start_over=start_over)
         before = kept.read_bytes() if kept.exists() else b""
         file = amended or kept_run_file(text, texts, model=config.model)
-        if file.read_bytes() == before:  # it may have been edited by hand
+        # Unless it was just replaced, it may be edited, or repeat a run that had its own file.
+        if amended is None and before in (b"", file.read_bytes()):
             run = read_run_file(file, known=lambda _: True)
             return _unless_edited(_with(effective, run=str(file)), run, start_over=start_over)
         changed = dataclasses.replace(config, run=str(file))

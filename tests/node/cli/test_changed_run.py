@@ -105,3 +105,19 @@ def test_a_lost_key_is_restored_beside_a_newer_one(started):
     call(owner, "--restore saved.key")
     assert f"-> {started[0].training.steps + 3}" in call(amend, "--steps +2").stdout
     assert call(owner, "").stdout == newer
+
+
+def test_the_advice_does_not_revert_earlier_amendments(started):
+    start_and_edit()
+    call(amend, "--steps +7")
+    assert "`murmura amend --lr 0.001`" in refusal(run, "run.toml").hint
+
+
+def test_a_text_is_compared_with_the_run_that_a_file_started_on_it(started):
+    start_and_edit()
+    write("text.txt", "and one more\n", "a")
+    for _ in range(2):
+        assert "--data" in refusal(run, "text.txt").hint
+    follow(refusal(run, "text.txt"))
+    call(run, "text.txt")
+    assert started[0].run_id == started[1].run_id
