@@ -102,7 +102,7 @@ def test_the_loss_is_the_mean_over_the_answer_tokens_of_a_step(tmp_path: Path) -
     assert isinstance(task, TextTask)
     module = task.build(0)
     batch = task.batches(0, salt=b"us")(3)
-    text = task._text
+    text = task.text
     whole = [token for token in text if token >= 0]
     assert 0.2 < len(whole) / len(text) < 0.8
     tokenizer = transformers.PreTrainedTokenizerFast.from_pretrained(run.model.folder)

@@ -35,7 +35,7 @@ def is_offline() -> bool:
     [
         "transformers.PreTrainedConfig.__post_init__",
         "transformers.PreTrainedModel.post_init",
-        "transformers.PreTrainedModel.save_pretrained",
+        "transformers.core_model_loading.revert_weight_conversion",
         "transformers.PreTrainedTokenizerFast.__init__",
         "peft.LoraConfig.__post_init__",
     ],
