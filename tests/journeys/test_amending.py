@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from benchmarks.own_data.texts import score
 from tests.journeys.pages import commands
 from tests.journeys.steps import finish, stop, write_letters
 
@@ -39,7 +40,9 @@ def test_a_finished_private_run_is_extended_and_rewound(machines):
     stop(third)
 
     shouts = (f"ZEBRAS {n} QUIZ FOXES\n" for n in range(300))
-    letters[0].with_name("more.txt").write_text("".join(shouts))
+    (more := letters[0].with_name("more.txt")).write_text("".join(shouts))
+    owner.run(export)
+    loss_before = score(owner.home / "letters.safetensors", more.read_bytes())
     owner.run(extend)
     extended = finish_amendment(1, first, second)
     assert extended["steps"] > before["steps"]
@@ -55,6 +58,4 @@ def test_a_finished_private_run_is_extended_and_rewound(machines):
     for machine in machines:
         machine.run(export)
     assert len({(machine.home / "letters.safetensors").read_bytes() for machine in machines}) == 1
-    assert "QUIZ FOXES" in absent.run(
-        "murmura generate letters.safetensors 'ZEBRAS 1' --temperature 0"
-    )
+    assert score(absent.home / "letters.safetensors", more.read_bytes()) < loss_before / 2
