@@ -566,7 +566,7 @@ class Collective:
     def _last_due(self) -> list[int]:
         """Return the fragments with work, of ours or of others, that has not been averaged after the last step. After a round that
         was missed we first ask where the others are."""
-        if self._is_unsure():
+        if self._is_unsure() or not self._has_data:
             return []
         last = self._schedule.steps + LAST_ROUNDS_MAX
         return [

@@ -13,7 +13,7 @@ from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.messages import RoundBegins
 from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.protocols.core import Received, Trained
+from murmura.protocols.core import Received, Tick, Trained
 from murmura.protocols.ids import PeerID
 from tests.sim.collective.world import Node, World, peer
 
@@ -439,3 +439,20 @@ def test_a_peer_that_fails_to_fetch_the_final_model_trains_the_remaining_steps(k
     world.run(400.0)
     assert late.core.finished
     assert late.trained == 60 - kept_steps
+
+
+def test_a_peer_without_data_finishes_although_it_was_called_to_the_last_round() -> None:
+    final = Fragment(version=20, called_to=20)
+    core = Collective(
+        peer(0),
+        SPECS[0],
+        Schedule(1, 10, 20),
+        rng=random.Random(0),
+        has_data=False,
+        step=20,
+        fragments=[final],
+    )
+    core.start(0.0)
+    core.handle(Tick(core.wake_at_s))
+    assert core.ready
+    assert core.finished
