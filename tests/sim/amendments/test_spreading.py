@@ -15,7 +15,7 @@ from murmura.protocols.amendments.follower import (
 )
 from murmura.protocols.core import Blame, ContactsFound, Received
 from tests.protocols.test_amendments import OWNER, RUN, STRANGER, link, phase, verify
-from tests.sim.engine.checker import Checker, Progress, ViolationError, on
+from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults
 from tests.sim.engine.peer import SimPeer
 from tests.sim.engine.runner import run_seed
@@ -144,8 +144,14 @@ class Safety(Checker):
             raise self.broken(f"{peer.name} blamed an honest member")
 
 
-class Agreement(Progress):
+class Agreement(Checker):
+    """Counts the members at the end, because some leave or return after the network has healed."""
+
     promise = "all agree"
+
+    def ended(self):
+        if self.world.progress != len(self.world.living):
+            raise self.broken(f"only {self.world.progress} of {len(self.world.living)} members")
 
 
 def draw(seed, *, detailed=False, checkers=()):
