@@ -2,29 +2,21 @@
 
 from __future__ import annotations
 
-import io
 from dataclasses import replace
-from typing import cast
 
 from murmura.node.amendments.store import Store
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.paths import KEPT_RUN, make_private_dir
 from murmura.node.run.file_places import OWN_TEXT, TEXT
 from murmura.protocols.run import ExamplesSpec
-from murmura.swarm.state.files import replacing
 
 
 def stage_own_text(store: Store, data: ExamplesSpec, place: str) -> None:
     """Copy a phase's data from this machine's files. Raises DataError if they differ, and OSError."""
-    from murmura.swarm.corpus.source import write_prepared
+    from murmura.swarm.corpus.source import save_prepared
 
     make_private_dir(store.files)
-    with replacing(store.staged_text(data.sha256, own=True)) as raw:
-        file = io.BufferedWriter(cast("io.RawIOBase", raw))
-        try:
-            write_prepared(data, file, path=place)
-        finally:
-            file.detach()
+    save_prepared(data, store.staged_text(data.sha256, own=True), path=place)
 
 
 def with_amended_text(config: NodeConfig, store: Store) -> NodeConfig:

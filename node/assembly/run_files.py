@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import io
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 import trio
 
@@ -26,7 +25,7 @@ from murmura.protocols.run.files import (
     list_of,
     list_untrusted,
 )
-from murmura.swarm.corpus.source import write_prepared
+from murmura.swarm.corpus.source import save_prepared
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import SparseModel
@@ -251,13 +250,7 @@ class RunFiles:
 
     def _write_text(self, path: Path, data: DocumentsSpec) -> None:
         options = options_of(self._node.config)
-        with replacing(path) as raw:
-            file = io.BufferedWriter(cast("io.RawIOBase", raw))
-            write_prepared(
-                data, path=options.data, memory_max_bytes=options.memory_max_bytes, into=file
-            )
-            file.flush()
-            file.detach()
+        save_prepared(data, path, path=options.data, memory_max_bytes=options.memory_max_bytes)
 
 
 def _write_list(path: Path, files: Iterable[NamedFile]) -> None:

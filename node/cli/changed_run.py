@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import os
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,10 +20,9 @@ from murmura.node.run.file import read_run_file
 from murmura.node.run.last_run import last_run_of, was_started_from
 from murmura.node.run.start import differences
 from murmura.protocols.ids import RunID
-from murmura.protocols.run import ExamplesSpec, RunSpec, TextSpec
+from murmura.protocols.run import ExamplesSpec, RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown_lines
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.best_files import read_history
 from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, scan
 from murmura.swarm.state.start import whole_starts
@@ -94,15 +92,17 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
     Args:
       kept: the run file that was generated for this place, if it exists.
     """
+    from murmura.swarm.corpus.source import text_mismatch
+
     original = read_run_file(kept, known=lambda _: True) if kept.exists() else None
     own = Stored.of(paths, original.run_id) if original else None
     old = own or Stored.of(paths, last_run_of(paths))
     if old is None:
         return None
     is_amended = old.run.data != old.original.data
-    if is_amended and not start_over and not _mismatch(old.run, place):
+    if is_amended and not start_over and not text_mismatch(old.run.data, place):
         return paths.kept_run(old.run.run_id)
-    if own and original and (reason := _mismatch(original, "")):
+    if own and original and (reason := text_mismatch(original.data)):
         previous = kept.with_suffix(".previous")
         _explain(
             f"the text has changed since the start of {old}:\n  {reason}",
@@ -111,18 +111,6 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
         )
         previous.write_bytes(kept.read_bytes())
     return None
-
-
-def _mismatch(run: RunSpec, place: str) -> str:
-    from murmura.swarm.corpus.source import write_prepared
-
-    try:
-        if isinstance(run.data, TextSpec):
-            with Path(os.devnull).open("wb") as nowhere:
-                write_prepared(run.data, nowhere, path=place)
-    except DataError as error:
-        return str(error)
-    return ""
 
 
 def _predecessors(file: Path, new: RunSpec, paths: Paths) -> Iterator[Stored]:

@@ -16,14 +16,13 @@ from murmura.swarm.collective.layout import Fragments as Fragments
 from murmura.swarm.collective.layout import Layout as Layout
 from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.flat import zeros_like
 
 
 class Outer(OuterMethod):
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         super().__init__(spec, fragments, parameters)
-        self.momentum = torch.empty_like(self.parameters)  # (n,)
-        for block in spool.blocks(self.momentum):  # reports progress
-            block.zero_()
+        self.momentum = zeros_like(self.parameters)  # (n,)
 
     def vectors(self) -> dict[str, Tensor]:
         return super().vectors() | {"momentum": self.momentum}

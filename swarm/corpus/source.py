@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import hashlib
+import io
+import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, cast
 
-from murmura.protocols.run import ExamplesSpec, TextSpec
+from murmura.protocols.run import DataSpec, ExamplesSpec, TextSpec
 from murmura.swarm.data.errors import DATA_SETTING, OWN_DATA_HINT, DataError
 from murmura.swarm.data.text import read_run_text
 from murmura.swarm.datasets.example import Record
 from murmura.swarm.datasets.prepared import line_of, read_prepared
 from murmura.swarm.datasets.reading import read_records
 from murmura.swarm.datasets.report import Report
+from murmura.swarm.state.files import replacing
 
 
 class ExamplesMismatchError(DataError):
@@ -51,6 +54,29 @@ def write_prepared(
         into.writelines(map(line_of, run_records(spec, path)))
     else:
         read_run_text(spec, path=path, memory_max_bytes=memory_max_bytes, into=into)
+
+
+def save_prepared(
+    spec: TextSpec, target: Path, *, path: str = "", memory_max_bytes: int | None = None
+) -> None:
+    """Like `write_prepared`, to a file that is replaced atomically. Raises DataError, OSError."""
+    with replacing(target) as raw:
+        file = io.BufferedWriter(cast("io.RawIOBase", raw))
+        try:
+            write_prepared(spec, file, path=path, memory_max_bytes=memory_max_bytes)
+        finally:
+            file.detach()
+
+
+def text_mismatch(spec: DataSpec, path: str = "") -> str:
+    """Return why the files are not the run's text. Empty if they are, and for other kinds of data."""
+    try:
+        if isinstance(spec, TextSpec):
+            with Path(os.devnull).open("wb") as nowhere:
+                write_prepared(spec, nowhere, path=path)
+    except DataError as error:
+        return str(error)
+    return ""
 
 
 def _is_prepared(path: Path, spec: ExamplesSpec) -> bool:

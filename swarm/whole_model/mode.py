@@ -207,7 +207,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         is_due = (
             self._step == run.first_step if run.shares_steps else self._step != run.training.steps
         )
-        if run.amendment is None or not isinstance(run.data, OwnDataSpec) or not is_due:
+        if run.amendment is None or not run.has_own_data or not is_due:
             return
         with trio.move_on_after(_REGROUP_S):
             while (missing := context.members_known - len(self._claims)) > 0:

@@ -253,16 +253,15 @@ def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
 def _is_current(run_file: Path) -> bool:
     """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
     from murmura.node.run.file import read_run_file
-    from murmura.protocols.run import HuggingFaceSpec, TextSpec
-    from murmura.swarm.corpus.source import write_prepared
+    from murmura.protocols.run import HuggingFaceSpec
+    from murmura.swarm.corpus.source import text_mismatch
     from murmura.swarm.data.errors import DataError
     from murmura.swarm.huggingface.folder import check_files
 
     run = read_run_file(run_file, known=lambda _: True)
+    if text_mismatch(run.data):
+        return False
     try:
-        if isinstance(run.data, TextSpec):
-            with Path(os.devnull).open("wb") as nowhere:
-                write_prepared(run.data, nowhere)
         if isinstance(run.model, HuggingFaceSpec):
             check_files(Path(run.model.folder), run.model.sha256, run.model.files)
     except DataError:
