@@ -11,13 +11,16 @@ import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, runtime_checkable
 
 import trio
 
 from murmura.protocols.errors import ProtocolError
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import Progress
+
+if TYPE_CHECKING:
+    from murmura.swarm.generation.client import GenerationClient
 
 log = logging.getLogger(__name__)
 
@@ -64,6 +67,15 @@ class Trains(Protocol):
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write one safetensors file and return facts about it (step, parameters, bytes). Raises NodeError."""
+        ...
+
+
+@runtime_checkable
+class Generating(Protocol):
+    """A mode whose members generate text together, or its service."""
+
+    def generation(self) -> GenerationClient | None:
+        """Return None while the mode is not running."""
         ...
 
 

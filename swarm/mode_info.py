@@ -35,6 +35,8 @@ class NodeOptions:
     """Look at nothing that was kept of the run: it begins again."""
     new_epoch: bool = False
     """Of this start alone: go on from the disks of those who are back, without a majority."""
+    generate_cache_bytes: int = 1 << 30
+    """For the KV caches of members' answers; 0 opts out of computing them."""
 
 
 Wishes = NodeOptions

@@ -93,6 +93,10 @@ class NodeConfig:
     """Offer to draw microbatches and drive them through the stages."""
     stage: Annotated[int, Range(0, 1023)] | None = None
     """Host this stage and no other; unset lets the node choose where it is needed."""
+    generate: bool = True
+    """Compute the hosted stage for members who generate text."""
+    generate_cache_mb: Annotated[int, Range(1, 1 << 24)] = 1024
+    """For the KV caches of their answers. One member may use half."""
     listen: Annotated[tuple[Multiaddr, ...], Size(1, 16)] = EVERYWHERE
     """Port 0 takes any free port: fine behind NAT; fix one to open it in a firewall."""
     announce: Annotated[tuple[Multiaddr, ...], Size(0, 16)] = ()

@@ -153,6 +153,7 @@ def options_of(config: NodeConfig) -> NodeOptions:
         threads=config.compute_threads,
         nice=config.nice,
         begin_anew=config.new_swarm,
+        generate_cache_bytes=config.generate_cache_mb << 20 if config.generate else 0,
     )
 
 

@@ -44,7 +44,7 @@ class CausalLm(StageModule):
     def __init__(self, network: nn.Module, cut: Cut = WHOLE) -> None:
         super().__init__()
         self.network = network
-        self._cut = cut
+        self.cut = cut
         self.activations: Activations | None = None
         """Their estimated size, which `activation_budget` limits."""
         self.can_chunk = True
@@ -58,7 +58,7 @@ class CausalLm(StageModule):
     def forward(self, x: Tensor) -> Tensor:
         """Map tokens or activations (B, T, width) to activations or logits."""
         with recomputing(self.network, self.savings(x.size(0) * x.size(1)).recomputed_layers):
-            if self._cut.is_last:
+            if self.cut.is_last:
                 return cast("Tensor", self.network(**self._inputs(x), use_cache=False).logits)
             base = getattr(self.network, str(self.network.base_model_prefix))
             return cast("Tensor", base(**self._inputs(x), use_cache=False).last_hidden_state)
@@ -73,7 +73,7 @@ class CausalLm(StageModule):
         return row_sums(losses, predicts) / targets.size(1) * _share_of_answers(targets)
 
     def _inputs(self, x: Tensor) -> dict[str, Tensor]:
-        return {"input_ids": _tokens(x)} if self._cut.is_first else {"inputs_embeds": x}
+        return {"input_ids": _tokens(x)} if self.cut.is_first else {"inputs_embeds": x}
 
 
 def _tokens(x: Tensor) -> Tensor:

@@ -17,6 +17,7 @@ from murmura.protocols.run import (
     OwnDataSpec,
     RunSpec,
     TextSpec,
+    TurnsSpec,
 )
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.model import LayeredModelSpec
@@ -29,6 +30,8 @@ from murmura.swarm.learner.sample import Sample, beginning, write_sample
 from murmura.swarm.state.text_model import TextModel
 
 if TYPE_CHECKING:
+    from tokenizers import Tokenizer
+
     from murmura.swarm.huggingface.network import CausalLm
 
 _QUESTION_WITHIN: Final = 1 << 14
@@ -39,25 +42,35 @@ _PROMPT_TOKENS: Final = 80
 
 def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
     """The module must be in evaluation mode."""
-    data, model = run.data, run.model
+    model = run.model
     assert isinstance(model, LayeredModelSpec)
-    tokens, is_chat = _validation_tokens(text, data)
     if not isinstance(model, HuggingFaceSpec):
-        piece = bytes(tokens[:_PROMPT_TOKENS]).decode("utf-8", "ignore").replace("\0", "\n")
-        return write_sample(TextModel(module, model.context, run.name, 0), beginning(piece))
+        return write_sample(TextModel(module, model.context, run.name, 0), prompt_of(run, text))
     from murmura.swarm.huggingface.text_model import writer_of
 
-    chat = data.chat if is_chat and isinstance(data, ExamplesSpec | OwnDataSpec) else None
-    turns = data.turns if isinstance(data, ChatsSpec) else None
-    writer = writer_of(cast("CausalLm", module), Path(model.folder), chat=chat or turns)
-    if not is_chat:
-        piece = writer.tokenizer.decode([token for token in tokens[:_PROMPT_TOKENS] if token >= 0])
-        return write_sample(writer, beginning(piece))
-    prompt = writer.tokenizer.decode(_first_prompt(tokens), skip_special_tokens=False)
-    if turns is not None:
-        return write_sample(writer, question_in(prompt, turns))
-    assert chat is not None
-    return write_sample(writer, _question(prompt, chat))
+    writer = writer_of(cast("CausalLm", module), Path(model.folder), chat=chat_format_of(run, text))
+    return write_sample(writer, prompt_of(run, text, writer.tokenizer))
+
+
+def chat_format_of(run: RunSpec, text: RunText) -> ChatFormat | TurnsSpec | None:
+    """Return the format of the sample's prompt; None for plain text."""
+    data = run.data
+    if isinstance(data, ChatsSpec):
+        return data.turns
+    _, is_chat = _validation_tokens(text, data)
+    return data.chat if is_chat and isinstance(data, ExamplesSpec | OwnDataSpec) else None
+
+
+def prompt_of(run: RunSpec, text: RunText, tokenizer: Tokenizer | None = None) -> str:
+    """Return a question, or some words to continue. Without a tokenizer, tokens are bytes."""
+    tokens, _ = _validation_tokens(text, run.data)
+    start = tokens[:_PROMPT_TOKENS]
+    if tokenizer is None:
+        return beginning(bytes(start).decode("utf-8", "ignore").replace("\0", "\n"))
+    if (chat := chat_format_of(run, text)) is None:
+        return beginning(tokenizer.decode([token for token in start if token >= 0]))
+    prompt = tokenizer.decode(_first_prompt(tokens), skip_special_tokens=False)
+    return question_in(prompt, chat) if isinstance(chat, TurnsSpec) else _question(prompt, chat)
 
 
 def _validation_tokens(text: RunText, data: DataSpec) -> tuple[Sequence[int], bool]:

@@ -61,11 +61,11 @@ def beginning(text: str) -> str:
     return cut if cut == whole else cut.rpartition(" ")[0] or cut
 
 
-def write_sample(writer: Writer, prompt: str) -> Sample:
+def write_sample(writer: Writer, prompt: str, *, seconds_max: float | None = None) -> Sample:
     """Let a model go on for a moment; line breaks become spaces."""
     began_s, written = time.perf_counter(), ""
     for piece in writer.written(prompt, length=LENGTH_BYTES, seed=_SEED):
         written += piece
-        if time.perf_counter() > began_s + SECONDS_MAX:
+        if time.perf_counter() > began_s + (seconds_max or SECONDS_MAX):
             break
     return Sample(prompt, " ".join(written.split())[:LENGTH_BYTES])

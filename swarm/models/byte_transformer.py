@@ -12,6 +12,7 @@ Letters: B sequences, T tokens, C = model.width, H heads, D = C / H.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from typing import Final, cast
 
 import torch
@@ -60,6 +61,25 @@ def _norm(x: Tensor) -> Tensor:
     return F.rms_norm(x, (x.size(-1),))
 
 
+class ByteCache:
+    """The keys and values of one sequence at one stage."""
+
+    def __init__(self) -> None:
+        self.length = 0
+        self.layers: defaultdict[str, list[Tensor]] = defaultdict(list)
+        """Keys and values, (B, H, length, D) each."""
+
+    @property
+    def nbytes(self) -> int:
+        return sum(tensor.nbytes for pair in self.layers.values() for tensor in pair)
+
+    def feed(self, stage: ByteTransformerStage, x: Tensor) -> Tensor:
+        """Like the stage's `forward`, for the next tokens."""
+        y: Tensor = stage(x, self)
+        self.length += x.size(1)
+        return y
+
+
 class Attention(nn.Module):
     """Causal self-attention."""
 
@@ -70,12 +90,21 @@ class Attention(nn.Module):
         self.value = nn.Linear(width, width, bias=False)
         self.project = nn.Linear(width, width, bias=False)
 
-    def forward(self, x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
+    def forward(
+        self, x: Tensor, cos: Tensor, sin: Tensor, past: list[Tensor] | None = None
+    ) -> Tensor:
+        """`past` has the keys and values of earlier tokens, and is extended."""
         B, T, C = x.shape
         qk = self.query_key(x).view(B, T, 2 * self.heads, C // self.heads)  # (B, T, 2H, D)
         q, k = _rotate(qk, cos, sin).transpose(1, 2).chunk(2, dim=1)  # (B, H, T, D) each
         v = self.value(x).view(B, T, self.heads, C // self.heads).transpose(1, 2)  # (B, H, T, D)
-        y = F.scaled_dot_product_attention(q, k, v, is_causal=True)  # (B, H, T, D)
+        mask = None
+        if past:
+            k, v = torch.cat([past[0], k], dim=2), torch.cat([past[1], v], dim=2)
+            mask = q.new_ones(T, k.size(2), dtype=torch.bool).tril(k.size(2) - T)
+        if past is not None:
+            past[:] = k, v
+        y = F.scaled_dot_product_attention(q, k, v, mask, is_causal=mask is None)  # (B, H, T, D)
         return cast("Tensor", self.project(y.transpose(1, 2).reshape(B, T, C)))
 
 
@@ -101,8 +130,10 @@ class Layer(nn.Module):
         self.attention = Attention(width, heads)
         self.mlp = Mlp(width)
 
-    def forward(self, x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
-        x = x + self.attention(_norm(x), cos, sin)  # (B, T, C)
+    def forward(
+        self, x: Tensor, cos: Tensor, sin: Tensor, past: list[Tensor] | None = None
+    ) -> Tensor:
+        x = x + self.attention(_norm(x), cos, sin, past)  # (B, T, C)
         return cast("Tensor", x + self.mlp(_norm(x)))  # (B, T, C)
 
 
@@ -163,17 +194,18 @@ class ByteTransformerStage(StageModule):
         self.register_buffer("cos", cos, persistent=False)  # (context, 1, D/2)
         self.register_buffer("sin", sin, persistent=False)
 
-    def forward(self, x: Tensor) -> Tensor:
+    def forward(self, x: Tensor, cache: ByteCache | None = None) -> Tensor:
         """Map tokens (B, T) or activations (B, T, C) to activations (B, T, C), or at the last stage to logits (B, T, 256)."""
         tokens = x.int()  # but for activations, which bring them along
         if self.cut.is_first:
             x = self.embedding(tokens)  # (B, T, C)
-        T = x.size(1)
+        start = cache.length if cache else 0
+        cos, sin = (table[start : start + x.size(1)] for table in (self.cos, self.sin))
         links = cast("dict[str, Link]", dict(self.links.items()))
         for index, layer in self.layers.items():
             if (end := links.get(f"{index}-in")) is not None:
                 x, tokens = end.widen(x)
-            x = layer(x, self.cos[:T], self.sin[:T])
+            x = layer(x, cos, sin, cache.layers[index]) if cache else layer(x, cos, sin)
             if (end := links.get(f"{index}-out")) is not None:
                 x = end.narrow(x, tokens)
         return cast("Tensor", self.head(_norm(x))) if self.cut.is_last else x

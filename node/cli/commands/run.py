@@ -57,6 +57,8 @@ _SETTINGS = {
         "host": ("", "Host a stage of the model."),
         "train": ("", "Sample microbatches and send them through the stages."),
         "stage": ("N", "Host only this stage."),
+        "generate": ("", "Let members generate text through the hosted stage."),
+        "generate_cache_mb": ("MB", "Memory limit for the KV caches of their answers."),
     },
     "Network": {
         "listen": ("MULTIADDR", "Address to listen on."),

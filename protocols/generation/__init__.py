@@ -1,0 +1,1 @@
+"""Generation through pipeline stages: messages, routing and cache quotas."""

@@ -1,0 +1,91 @@
+"""The `generate` service. A client passes each token through one replica of every stage."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Any, Final, Literal, TypeAlias, cast
+
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.schema import Natural, Range, SchemaError, decode
+
+GENERATE_SERVICE: Final = "generate"
+CHUNK_TOKENS: Final = 128
+"""The most in one call. Bounds its activations, and the time that training waits for it."""
+TOP_LOGITS: Final = 1024
+"""The last stage returns only the largest logits: all would be 0.2 to 1 MB for each token."""
+IDLE_S: Final = 60.0
+"""An unused session expires after this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Weights:
+    """One version of a model's parameters."""
+
+    term: Natural
+    """Distinguishes the histories of a run that was rolled back."""
+    step: Natural | None
+    """None follows training, so that no stage needs a copy."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HoldCall:
+    """Open or renew a session, and keep its weights. Their step may lie ahead."""
+
+    kind: Literal["hold"] = "hold"
+    session: Natural
+    stage: Natural
+    weights: Weights
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FeedCall:
+    """Append tokens to a session's cache. `Shapes` describes the tensors of call and reply."""
+
+    kind: Literal["feed"] = "feed"
+    session: Natural
+    stage: Natural
+    weights: Weights
+    position: Natural
+    """Must be the length of the cache, or 0 to replace it. A repeated call cannot corrupt it."""
+    count: Annotated[int, Range(1, CHUNK_TOKENS)]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReleaseCall:
+    kind: Literal["release"] = "release"
+    session: Natural
+
+
+Call: TypeAlias = HoldCall | FeedCall | ReleaseCall
+
+
+def call_untrusted(data: Any) -> Call:
+    """Check and build a call. Raises RemoteProtocolError only."""
+    try:
+        return cast("Call", decode(cast("Any", Call), data))
+    except SchemaError as error:
+        raise RemoteProtocolError(f"not a generation call: {error}") from error
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Shapes:
+    """The tensors that a model's stages exchange."""
+
+    stages: int
+    vocabulary: int
+    width: int
+    dtype: str
+
+    def inputs(self, stage: int, count: int) -> tuple[TensorSpec, ...]:
+        """Tokens for the first stage, activations for the others."""
+        if stage == 0:
+            return (TensorSpec("int32", (1, count)),)
+        return (TensorSpec(self.dtype, (1, count, self.width)),)
+
+    def outputs(self, stage: int, count: int) -> tuple[TensorSpec, ...]:
+        """Activations, or from the last stage the likeliest next tokens and their logits."""
+        if stage + 1 < self.stages:
+            return self.inputs(stage + 1, count)
+        top = min(TOP_LOGITS, self.vocabulary)
+        return TensorSpec("int32", (top,)), TensorSpec("float32", (top,))

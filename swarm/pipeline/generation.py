@@ -1,0 +1,99 @@
+"""Connect generation to a pipeline peer: its stage for the server, its view for the client."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from murmura.protocols.frames import Limits
+from murmura.protocols.generation.calls import CHUNK_TOKENS, Shapes
+from murmura.protocols.generation.route import Swarm
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import RunSpec
+from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.generation.client import FEED_CEILINGS, GenerationClient
+from murmura.swarm.generation.models import vocabulary_of
+from murmura.swarm.generation.server import GenerationServer, Hosting
+from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.shapes import input_spec
+from murmura.swarm.resources import Resources
+
+_HEADER_BYTES: Final = 4096
+
+
+def _shapes_of(run: RunSpec) -> Shapes:
+    pipeline, activations = pipeline_of(run), input_spec(run, 1, 1)
+    return Shapes(
+        stages=pipeline.stages,
+        vocabulary=vocabulary_of(pipeline.model),
+        width=activations.shape[-1],
+        dtype=activations.dtype,
+    )
+
+
+class Generation:
+    """See `GenerationServer` for `cache_bytes`. The peer's `before_step` hook must call the server's."""
+
+    def __init__(
+        self,
+        peer: PipelinePeer,
+        resources: Resources,
+        rng: random.Random,
+        *,
+        cache_bytes: int,
+        folder: Path | None,
+    ) -> None:
+        run, shapes = peer.run_spec, _shapes_of(peer.run_spec)
+        self._peer = peer
+        self.server = GenerationServer(
+            pipeline_of(run).model,
+            shapes,
+            resources.compute,
+            hosting=self._hosting,
+            refuses_work=peer.hooks.refuses_work,
+            cache_bytes=cache_bytes,
+            folder=folder,
+        )
+        self.client = GenerationClient(
+            peer.me,
+            shapes,
+            resources.caller,
+            swarm=self._swarm,
+            serve_locally=self.server.serve,
+            deadlines=run.deadlines,
+            rng=rng,
+        )
+        (largest,) = shapes.inputs(1, CHUNK_TOKENS)
+        limits = Limits(
+            header_bytes_max=_HEADER_BYTES, body_bytes_max=largest.byte_count, tensors_max=1
+        )
+        self.endpoint = Endpoint(
+            self.server.answer,
+            lambda sender: limits,
+            answer_s_max=FEED_CEILINGS * run.deadlines.ceiling_s,
+        )
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.server.run)
+            await self.client.run(task_status=task_status)
+
+    def _hosting(self) -> Hosting | None:
+        hosted, ledger = self._peer.state.complete, self._peer.ledger
+        if hosted is None or ledger.record is None or ledger.member is None:
+            return None
+        return Hosting(hosted, hosted.stage, ledger.record.epoch, ledger.view)
+
+    def _swarm(self) -> Swarm | None:
+        ledger, settings = self._peer.ledger, self._peer.settings
+        if ledger.record is None:
+            return None
+        return Swarm(
+            replicas=[[m.peer for m in ledger.view.replicas(s)] for s in range(settings.stages)],
+            term=ledger.record.epoch,
+            step=ledger.record.step,
+            last_step=settings.steps,
+        )

@@ -1,0 +1,22 @@
+"""Cached decoding on the simulated accelerator, with kept parameters on it or on the host."""
+
+from murmura.protocols.run import ByteTransformerSpec
+from murmura.swarm.generation import decoder
+from murmura.swarm.huggingface.opening import describe
+from murmura.swarm.models.registry import build_stage
+from tests.devices.card import NAME
+from tests.swarm.generation.test_decoder import TOKENS, check
+from tests.swarm.huggingface.families import write_family
+
+
+def test_the_byte_transformer_with_the_copy_on_the_host(card, monkeypatch):
+    monkeypatch.setattr(decoder, "free_bytes", lambda device: 0)
+    model = ByteTransformerSpec(layers=3, width=32, context=24)
+    check(model, build_stage(model, 1, 0, 0)(TOKENS), device=NAME)
+    assert card.products
+
+
+def test_a_hugging_face_model(card, tmp_path):
+    model, _ = describe(write_family("smollm2", tmp_path), tied=False)
+    check(model, build_stage(model, 1, 0, 0)(TOKENS), device=NAME)
+    assert card.products
