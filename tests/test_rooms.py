@@ -56,7 +56,7 @@ ONLY_IN = {
     ),
     "quart": ("node/http/", "it is loaded only where the settings want HTTP"),
     "quart_trio": ("node/http/", "it is loaded only where the settings want HTTP"),
-    "hypercorn": ("node/assembly/http_server", "it is loaded only where the settings want HTTP"),
+    "hypercorn": ("node/http/", "it is loaded only where the settings want HTTP"),
     "prometheus_client": ("node/http/", "metrics are read from the status, in one place"),
     "asyncio": ("node/dht/process/", "the daemon has one event loop, and it is trio's"),
 }

@@ -9,6 +9,7 @@ import trio
 
 from murmura.node.assembly.amendments import Amendments, amendments_of
 from murmura.node.assembly.crediting import ask_members
+from murmura.node.assembly.generating import generation_commands
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.status import SCHEMA_VERSION, build_status
@@ -20,6 +21,7 @@ from murmura.node.services import Trains
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.huggingface.folder import is_gguf
 
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0
@@ -50,6 +52,7 @@ def command_table(node: Node) -> dict[str, Handler]:
         "resolve": commands.resolve,
         "amended": commands.amended,
         "gather": commands.gather,
+        **generation_commands(node),
     }
 
 
@@ -147,7 +150,9 @@ class _Commands:
                 "make it, or name a path in another one",
             )
         spec = self._node.membership.spec
-        is_folder = spec is not None and isinstance(spec.model, HuggingFaceSpec)
+        is_folder = (
+            spec is not None and isinstance(spec.model, HuggingFaceSpec) and not is_gguf(path)
+        )
         there = trio.Path(path)
         if await there.exists() and not await (there.is_dir if is_folder else there.is_file)():
             what = "folder" if is_folder else "file"

@@ -6,44 +6,35 @@ all answers come from memory.
 
 from __future__ import annotations
 
-import errno
 import functools
 import logging
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
 import trio
-from hypercorn.config import Config
-from hypercorn.trio.tcp_server import TCPServer
-from hypercorn.trio.worker_context import WorkerContext
-from hypercorn.typing import ConnectionState, LifespanState
-from hypercorn.utils import wrap_app
 
 from murmura.node.assembly.liveness import alive_problem, ready_problem, started_problem
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.status import build_status
-from murmura.node.errors import BusyError, ConfigError, NodeError, file_error
+from murmura.node.errors import ConfigError, file_error
 from murmura.node.host.clock import unix_s
 from murmura.node.host.files import write_atomically
 from murmura.node.host.http_address import HttpAddress, parse_address
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
-from murmura.node.http.listener import BoundedListener, DeadlineStream
+from murmura.node.http.listener import BoundedListener
 from murmura.node.http.redaction import redacted
+from murmura.node.http.server import listen, serve_app
 
 log = logging.getLogger(__name__)
 
 SHARED_S: Final = 0.5
 """Scrapes and pages that come within it are shown the same status: it is built once."""
-_BACKLOG: Final = 128
-_HEADER_BYTES_MAX: Final = 8192
 _TOKEN_BYTES_MAX: Final = 256
-_REQUEST_S: Final = 10
-"""To send a request, and between two on one connection."""
 
 
 class HttpServer:
@@ -56,7 +47,7 @@ class HttpServer:
         self._status: tuple[float, dict[str, Any]] | None = None
         token = "" if address.is_loopback else load_token(node.paths.state_dir / "http-token")
         names = frozenset(name.lower() for name in node.config.http_hosts)
-        app = build_app(
+        self._app = build_app(
             Shown(
                 status=self._shared_status,
                 history=lambda: history_of(node),
@@ -66,13 +57,6 @@ class HttpServer:
             ),
             Access(names=names, token=token),
             cookie=f"murmura-token-{address.port}",
-        )
-        self._serve_connection: Callable[[Any], Awaitable[None]] = functools.partial(
-            TCPServer,  # it takes any stream that has a `socket`
-            wrap_app(app, 0, "asgi"),
-            _limits(),
-            WorkerContext(None),
-            ConnectionState(LifespanState({})),
         )
 
     def status(self) -> dict[str, Any]:
@@ -86,21 +70,7 @@ class HttpServer:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
         task_status.started()
-        try:
-            await trio.serve_listeners(self._serve, [self._listener])
-        finally:
-            # Its connections go with it, also those that the library shields.
-            with trio.CancelScope(shield=True):
-                await self._listener.aclose()
-
-    async def _serve(self, stream: DeadlineStream) -> None:
-        try:
-            await self._serve_connection(stream)
-        except Exception:
-            log.exception("a connection failed")
-        finally:
-            with trio.CancelScope(shield=True):
-                await trio.aclose_forcefully(stream)
+        await serve_app(self._app, self._listener)
 
     def _shared_status(self) -> dict[str, Any]:
         now_s = trio.current_time()
@@ -125,12 +95,9 @@ class HttpServer:
 async def open_server(node: Node) -> AsyncIterator[HttpServer]:
     """Listen where the settings say, and let go of it with the block. Raises NodeError: the port is taken, ..."""
     wanted = parse_address(node.config.http_listen)
-    try:
-        (inner,) = await trio.open_tcp_listeners(wanted.port, host=wanted.host, backlog=_BACKLOG)
-    except OSError as error:
-        raise _cannot_listen(wanted, error) from error
+    inner, address = await listen(wanted, option="--http-listen")
     async with BoundedListener(inner) as listener:
-        server = HttpServer(node, HttpAddress(wanted.host, inner.socket.getsockname()[1]), listener)
+        server = HttpServer(node, address, listener)
         log.info("http: address=%s", server.address)
         yield server
 
@@ -151,28 +118,3 @@ def load_token(path: Path) -> str:
             "remove the file, and the node makes a new one",
         )
     return text
-
-
-def _limits() -> Config:
-    config = Config()
-    config.accesslog = None
-    config.errorlog = None  # the application logs what a request raises
-    config.include_server_header = False
-    config.h11_max_incomplete_size = _HEADER_BYTES_MAX
-    config.h2_max_concurrent_streams = 8
-    config.h2_max_header_list_size = _HEADER_BYTES_MAX
-    config.websocket_max_message_size = 1024
-    config.keep_alive_timeout = _REQUEST_S
-    config.read_timeout = _REQUEST_S
-    return config
-
-
-def _cannot_listen(address: HttpAddress, error: OSError) -> NodeError:
-    # trio wraps what the kernel said once more.
-    number = error.errno or getattr(error.__cause__, "errno", None)
-    reason = f"cannot listen for HTTP on {address}: {error.strerror or error}"
-    if number == errno.EADDRINUSE:
-        return BusyError(
-            reason, "stop the program that has this port, or choose another with --http-listen"
-        )
-    return ConfigError(reason, "choose an address of this machine with --http-listen, or a port")

@@ -41,7 +41,7 @@ from murmura.node.run.forecast import (
 from murmura.node.run.own_files import with_own_files
 from murmura.node.run.start import start_lines
 from murmura.node.security.evidence import EvidenceService
-from murmura.node.services import Service
+from murmura.node.services import Generating, Service
 from murmura.protocols.invite import check_address
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec, ScriptExpertsSpec, TextSpec
@@ -50,6 +50,7 @@ from murmura.swarm.calls import Caller
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import Activity
+from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.mode import (
     ExportRefusedError,
     Judging,
@@ -62,6 +63,7 @@ from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
+    from murmura.swarm.generation.client import GenerationClient
     from murmura.swarm.resources import Resources
 
 log = logging.getLogger(__name__)
@@ -307,6 +309,9 @@ class TrainingService:
     def task_seconds(self) -> float:
         return self._resources.task_seconds if self._resources is not None else 0.0
 
+    def generation(self) -> GenerationClient | None:
+        return self._mode.generation() if isinstance(self._mode, Generating) else None
+
     def activities(self) -> list[Activity]:
         threads = self._resources.threads if self._resources is not None else ()
         return [thread.activity for thread in threads]
@@ -335,7 +340,7 @@ class TrainingService:
         }
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Write the model as one safetensors file. Raises NodeError."""
+        """Write the model. Raises NodeError."""
         check_options(self.name, options)
         checkpoints, best = self._node.checkpoints, options.get("best")
         if best and not (checkpoints.enabled and checkpoints.best.history.best):
@@ -347,7 +352,9 @@ class TrainingService:
         model = self._node.run.model
         lacks_base = self._files.is_partial and isinstance(model, HuggingFaceSpec) and model.lora
         try:
-            if lacks_base and options.get("merged"):
+            if is_gguf(path):  # refuse before minutes of downloading
+                await trio.to_thread.run_sync(_check_gguf, path, self._node.run)
+            if lacks_base and (options.get("merged") or is_gguf(path)):
                 await self._files.fetch_all_weights()
             elif lacks_base:
                 warnings.append(
@@ -381,3 +388,9 @@ class TrainingService:
             raise NodeError(
                 f"cannot write {path}: {error.strerror}", "name a path that this node may write"
             ) from error
+
+
+def _check_gguf(path: Path, run: RunSpec) -> None:
+    from murmura.swarm.gguf_export.writing import check_gguf  # loads torch
+
+    check_gguf(path, run)

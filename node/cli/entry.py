@@ -34,7 +34,9 @@ _GROUPS: Final = {
         "id": "Print this node's peer ID and addresses.",
     },
     "Use the model": {
-        "export": "Export the trained model in safetensors format.",
+        "chat": "Chat with the trained model.",
+        "serve": "Serve the model with an OpenAI-compatible API.",
+        "export": "Export the trained model as safetensors or GGUF.",
         "generate": "Generate text with an exported model.",
         "checkpoints": "List, verify, export or delete local checkpoints.",
     },

@@ -12,8 +12,9 @@ from murmura.node.errors import NodeError
 from murmura.node.history.contributions import unit_of
 from murmura.node.host.files import write_atomically
 from murmura.protocols.contributions.report import Entry, summarize
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.shown import shown
+from murmura.swarm.huggingface.hub import name_of
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"
@@ -26,7 +27,7 @@ def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...
     side_file = path.with_name(f"{path.name}.contributions.json")
     try:
         if path.is_dir():
-            _write_card(path, facts)
+            _write_card(path, facts | _base_model(run))
         elif entries or side_file.exists():
             text = json.dumps(facts, indent=2) + "\n"
             write_atomically(side_file, text.encode(), mode=path.stat().st_mode & 0o666)
@@ -35,11 +36,22 @@ def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...
     return []
 
 
+def _base_model(run: RunSpec) -> dict[str, str]:
+    """A run identifies its base model by hash, so a copy from peers has no name."""
+    if not isinstance(run.model, HuggingFaceSpec):
+        return {}
+    folder, digest = Path(run.model.folder).resolve(), run.model.sha256
+    hub_name = name_of(folder) or ""
+    name = hub_name or ("" if folder.stem == digest else folder.name)
+    return {"base_hub_name": hub_name, "base_name": name, "base_sha256": digest}
+
+
 def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
     """Keep whatever the user has written around the generated section."""
     card = folder / "README.md"
     library = "peft" if (folder / "adapter_config.json").exists() else "transformers"
-    header = f"---\nlibrary_name: {library}\npipeline_tag: text-generation\ntags:\n- murmura\n---\n"
+    base = f"base_model: {json.dumps(name)}\n" if (name := facts.get("base_hub_name")) else ""
+    header = f"---\n{base}library_name: {library}\npipeline_tag: text-generation\ntags:\n- murmura\n---\n"
     old = card.read_bytes() if card.exists() else header.encode()
     # Only whole lines are markers, and no name can be a whole line.
     marked = rb"^%s\r?$(?:(?!^%s).)*?^%s" % (re.escape(_BEGIN), re.escape(_BEGIN), re.escape(_END))
@@ -55,6 +67,9 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         f"Trained with Murmura in {facts['mode']} mode. This is step {facts['step']:,}"
         f" of run `{facts['run_id']}`."
     )
+    if "base_sha256" in facts:
+        base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
+        yield f"\nBase model: {base} (hash {_literal(facts['base_sha256'])})."
     if not facts["contributors"]:
         return
     yield "\n## Contributors\n"

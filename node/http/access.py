@@ -68,7 +68,7 @@ class Access:
         # A link to the page may be followed from anywhere; what another page loads on its own may not.
         if asked.fetch_site in ("cross-site", "same-site") and asked.fetch_mode != "navigate":
             return Refusal(403, "asked from another page")
-        if self.token and asked.path != METRICS and not self._shown(asked.tokens):
+        if self.token and asked.path != METRICS and not self.accepts(asked.tokens):
             return Refusal(401, "the token is missing or wrong: it is in the file `http-token`")
         return None
 
@@ -79,7 +79,8 @@ class Access:
             return host == "localhost" or host in self.names
         return True
 
-    def _shown(self, tokens: tuple[str, ...]) -> bool:
+    def accepts(self, tokens: tuple[str, ...]) -> bool:
+        """Tell whether one of these is the token."""
         # All are compared, and each in constant time: how long it takes says nothing.
         own = self.token.encode()
         found = [hmac.compare_digest(text.encode(errors="replace"), own) for text in tokens]

@@ -67,7 +67,7 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
 def _guard(app: QuartTrio, access: Access, cookie: str) -> None:
     @app.before_request
     async def refuse() -> Response | None:
-        refusal = access.refusal(_asked(cookie))
+        refusal = access.refusal(current_request(cookie))
         if refusal is None:
             return None
         response = _text(refusal.reason, refusal.status)
@@ -85,7 +85,8 @@ def _guard(app: QuartTrio, access: Access, cookie: str) -> None:
         return response
 
 
-def _asked(cookie: str) -> Asked:
+def current_request(cookie: str = "") -> Asked:
+    """Return what `Access` needs to know. Without a cookie name, only a Bearer token counts."""
     headers = request.headers
     scheme, _, bearer = headers.get("Authorization", "").partition(" ")
     tokens = (
@@ -99,7 +100,7 @@ def _asked(cookie: str) -> Asked:
         origin=headers.get("Origin", ""),
         fetch_site=headers.get("Sec-Fetch-Site", ""),
         fetch_mode=headers.get("Sec-Fetch-Mode", ""),
-        tokens=tuple(filter(None, tokens)),
+        tokens=tuple(filter(None, tokens if cookie else tokens[:1])),
     )
 
 

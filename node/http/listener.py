@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
 
 import trio
@@ -12,6 +15,9 @@ CONNECTIONS_MAX: Final = 64
 SEND_S: Final = 5.0
 """For one piece of an answer. The server library sends under a shield: without a deadline of ours, a client that never
 reads would keep the node from leaving."""
+
+CONNECTION: Final[ContextVar[DeadlineStream]] = ContextVar("connection")
+"""The one that carries the current request."""
 
 _RECEIVED_MAX: Final = 4096
 
@@ -37,7 +43,7 @@ class BoundedListener(trio.abc.Listener["DeadlineStream"]):
         self._open[stream] = None
         if len(self._open) > self._connections_max:
             self.closed_early += 1
-            await trio.aclose_forcefully(next(iter(self._open)))
+            await trio.aclose_forcefully(next(s for s in self._open if not s.is_protected))
         return stream
 
     async def aclose(self) -> None:
@@ -57,6 +63,20 @@ class DeadlineStream(trio.abc.HalfCloseableStream):
         self._registry = registry
         self.socket = inner.socket
         """The server library asks it for both addresses."""
+        self._protections = 0
+
+    @property
+    def is_protected(self) -> bool:
+        return self._protections > 0
+
+    @contextmanager
+    def protected(self) -> Iterator[None]:
+        """Keep newer connections from displacing this one."""
+        self._protections += 1
+        try:
+            yield
+        finally:
+            self._protections -= 1
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         with trio.move_on_after(SEND_S) as scope:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from murmura.node.errors import ConfigError
 from murmura.node.modes import MODES
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.models.registry import UnknownModelError
 from murmura.swarm.state.export import ExportError, load_model, read_export
 from murmura.swarm.state.text_model import TextModel
@@ -43,6 +44,8 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
             spec, module = load_model(file)
             context = spec.context
     except (ExportError, UnknownModelError) as error:
+        if is_gguf(file):
+            hint = "GGUF files are for llama.cpp and ollama; for Murmura, use `murmura export DIR`"
         raise ConfigError(str(error), hint) from error
     step = about.get("step")
     return TextModel(

@@ -159,6 +159,7 @@ def save_adapters(path: Path, source: Path, lora: LoraSpec, adapters: Mapping[st
         "inference_mode": True,
         "target_modules": list(lora.targets),
     }
+    config.pop("auto_mapping", None)  # the key with which peft imports a module
     with replacing(path / ADAPTER_CONFIG) as file:
         write_all(file, json.dumps(config, indent=2, sort_keys=True, default=list).encode() + b"\n")
     tensors = {

@@ -10,7 +10,8 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.protocols.run import TurnsSpec
+from murmura.protocols.run import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec, TurnsSpec
+from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.extra import quietly
@@ -43,6 +44,13 @@ def has_template(folder: Path) -> bool:
     return (folder / TEMPLATE).exists() or (
         settings.exists() and bool(read_json(settings).get("chat_template"))
     )
+
+
+def format_of(data: DataSpec | None) -> ChatFormat | TurnsSpec | None:
+    """Return the format in which a run trains on conversations."""
+    if isinstance(data, ChatsSpec):
+        return data.turns
+    return data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else None
 
 
 def template_of(turns: TurnsSpec) -> str:

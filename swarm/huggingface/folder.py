@@ -49,6 +49,11 @@ _LIST_BYTES_MAX: Final = 16 << 20
 _READ_BYTES: Final = 1 << 20
 
 
+def is_gguf(path: Path) -> bool:
+    """Tell whether a name asks for the GGUF format."""
+    return path.suffix.lower() == GGUF_SUFFIX
+
+
 def folder_of(place: Path) -> Path:
     """Return where a model that a person names has its folder: that of a GGUF file is beside it, under its name."""
     return place.with_suffix("") if place.suffix == GGUF_SUFFIX else place

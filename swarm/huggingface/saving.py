@@ -88,13 +88,11 @@ def save_folder(
     source = Path(model.folder)
     adapts = model.lora is not None and not merge
     _check_export(path, source, adapts=adapts)
-    if not dtype and isinstance(data, ExamplesSpec | OwnDataSpec) and not adapts:
-        dtype = stored_dtype(weight_files(source, model.files, partial=True))
-    dtype = dtype or "float32"
+    dtype = dtype or ("float32" if adapts else default_dtype(model, data))
     check_dtype(dtype)
     trained = None if adapts else TrainedModel(model, parameters)
     chat = data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else turns
-    stops, template = _trained_format(source, chat, data)
+    stops, template = trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
         told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode(chat)
@@ -121,7 +119,14 @@ def save_folder(
     return sum(file.stat().st_size for file in path.iterdir() if file.is_file())
 
 
-def _trained_format(
+def default_dtype(model: HuggingFaceSpec, data: DataSpec | None) -> str:
+    """Return the type in which a whole model is exported. Raises DataError."""
+    if not isinstance(data, ExamplesSpec | OwnDataSpec):
+        return "float32"
+    return stored_dtype(weight_files(Path(model.folder), model.files, partial=True))
+
+
+def trained_format(
     source: Path, chat: ChatFormat | TurnsSpec | None, data: DataSpec | None
 ) -> tuple[dict[str, Any], str]:
     """Return the stop token setting and the chat template, each empty if the source's still holds."""

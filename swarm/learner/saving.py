@@ -10,6 +10,7 @@ from torch import Tensor
 
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.folder import is_gguf
 from murmura.swarm.mode_info import EXPORT_DTYPES
 from murmura.swarm.state.export import describe, write_tensors
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
@@ -36,6 +37,10 @@ def save_model(
         return write_tensors(path, parameters, {"step": about["step"]})
     if dtype and dtype not in EXPORT_DTYPES:
         raise DataError(f"the dtype must be one of {', '.join(EXPORT_DTYPES)}")
+    if is_gguf(path):
+        from murmura.swarm.gguf_export.writing import save_gguf
+
+        return save_gguf(path, run, parameters, step=about["step"], dtype=dtype)
     if isinstance(run.model, HuggingFaceSpec):
         from murmura.swarm.huggingface.saving import save_folder
 

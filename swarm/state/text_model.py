@@ -5,15 +5,16 @@ from __future__ import annotations
 import codecs
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
 
-import torch
-from torch import Tensor, nn
+from torch import nn
 
 from murmura.swarm.data.text import END_OF_FILE
-from murmura.swarm.hosting.device import device_of
+from murmura.swarm.inference.byte_model import WindowSession, byte_model
+from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inference.sampling import TEMPERATURE, drawn, seeded
 
-TEMPERATURE: Final = 0.8
+__all__ = ["TEMPERATURE", "TextModel", "drawn"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,24 +75,12 @@ class TextModel:
         seed: int | None = None,
     ) -> Iterator[int]:
         """Yield the bytes that follow, one by one. An empty prompt is the start of a file."""
-        generator = torch.Generator()
-        if seed is None:
-            generator.seed()
-        else:
-            generator.manual_seed(seed)
-        text, device = bytearray(prompt or END_OF_FILE), device_of(self.module)
+        session, generator = WindowSession(self.module, self.context), seeded(seed)
+        new = list(prompt or END_OF_FILE)
         for _ in range(length):
-            with torch.no_grad():
-                window = torch.frombuffer(text[-self.context :], dtype=torch.uint8)[None]  # (1, T)
-                logits = self.module(window.to(device))[0, -1]  # (256,)
-            text.append(drawn(logits, temperature, generator))
-            yield text[-1]
+            new = [drawn(session.feed(new), temperature, generator)]
+            yield new[0]
 
-
-def drawn(logits: Tensor, temperature: float, generator: torch.Generator) -> int:
-    """Return the token that follows, given the logits of each (vocabulary,)."""
-    if temperature <= 0:
-        return int(logits.argmax())
-    # A diverged model must not crash the node that samples from it for `status`.
-    likely = torch.softmax(logits.cpu().nan_to_num().double() / temperature, dim=0)
-    return int(torch.multinomial(likely, 1, generator=generator))
+    def language_model(self) -> LanguageModel:
+        """Return the model in the form that `Completion` takes."""
+        return byte_model(partial(WindowSession, self.module, self.context))

@@ -64,7 +64,8 @@ def command(
     """Write the trained model to PATH.
 
     Murmura's own models become one safetensors file. A Hugging Face model becomes a directory for
-    `from_pretrained`, and LoRA adapters become a directory for `peft`.
+    `from_pretrained`, and LoRA adapters become a directory for `peft`. If PATH ends in .gguf, a
+    Llama or Qwen model becomes one file for llama.cpp and ollama, with any adapters merged.
 
     A running node gathers stages or experts from its peers. If no node is running, the model is read
     from the last run's checkpoints, and the command fails if parts of it are on other machines.
@@ -86,12 +87,12 @@ def command(
 
         config = load({}, config_file=Path(config_file) if config_file else None).config
         source = {key: value for key, value in options.items() if key not in ("merged", "dtype")}
-        shared = partial(_export, options=source, folders=folders, places=places)
+        shared = partial(export_current, options=source, folders=folders, places=places)
         answer = export_personal(
             path, paths_of(**places), config, shared, merge=merged, dtype=dtype or ""
         )
     else:
-        answer = _export(path, options, folders, places)
+        answer = export_current(path, options, folders, places)
     for warning in answer.pop("warnings", ()):
         click.echo(shown(warning), err=True)
     start = answer.pop("start", None)
@@ -108,7 +109,7 @@ def command(
             click.echo(start_table(start))
 
 
-def _export(
+def export_current(
     path: Path, options: dict[str, Any], folders: tuple[Path, ...], places: dict[str, Any]
 ) -> dict[str, Any]:
     """Ask the running node, or read a stopped one's checkpoints. Raises NodeError."""

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from murmura.node.cli.model_options import seed_option, temperature_option
 from murmura.protocols.shown import shown_lines
 
 
@@ -20,21 +21,8 @@ from murmura.protocols.shown import shown_lines
     metavar="BYTES",
     help="Maximum output length in bytes (not tokens).",
 )
-@click.option(
-    "--temperature",
-    type=click.FloatRange(0.0, 10.0),
-    default=0.8,
-    show_default=True,
-    metavar="T",
-    help="Sampling temperature: 0 is greedy, 1 samples from the model's distribution.",
-)
-@click.option(
-    "--seed",
-    type=click.IntRange(0, 2**63 - 1),
-    default=None,
-    metavar="N",
-    help="Random seed, for reproducible output.",
-)
+@temperature_option
+@seed_option
 def command(*, model: Path, prompt: str, length: int, temperature: float, seed: int | None) -> None:
     """Generate text from PROMPT with MODEL.
 

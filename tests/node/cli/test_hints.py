@@ -27,6 +27,7 @@ SHOWN_BY = {
     "node/cli/changed_run.py": ["amend"],  # it composes that command
     "node/cli/data_section.py": ["new", "run", "config data"],
     "node/cli/commands/checkpoints.py": ["checkpoints export"],
+    "node/cli/model_options.py": ["chat", "serve"],
     "node/control/client.py": ["status", "drain", "export"],
     "node/control/server.py": ["run"],
     "node/demo/": ["demo"],

@@ -5,12 +5,14 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+import yaml
 from markdown_it import MarkdownIt
 
 from murmura.node.history.contributions import unit_of
 from murmura.node.history.model_card import write_credits
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.data import ScriptDataSpec
 from murmura.protocols.run.spec import run_from_plain
 from tests.node.nodes import RUN_TOML
@@ -53,3 +55,22 @@ def test_a_scripts_work_is_counted_in_steps():
 def test_a_card_that_cannot_be_written_is_a_warning(tmp_path):
     (tmp_path / "README.md").mkdir()
     assert "without its list" in write_credits(tmp_path, RUN, 5, ())[0]
+
+
+@pytest.mark.parametrize(
+    ("folder", "hub_name", "named"),
+    [
+        ("models--acme--tiny/snapshots/1", "acme/tiny", "`acme/tiny`"),
+        ("tiny", None, "`tiny`"),
+        ("f" * 64, None, "received from peers"),
+    ],
+)
+def test_the_base_model_is_named_without_its_path(tmp_path, folder, hub_name, named):
+    sizes = {"parameters": 9999, "layers": 4, "width": 8, "vocabulary": 8}
+    model = HuggingFaceSpec(
+        kind="huggingface", sha256="f" * 64, folder=str(tmp_path / folder), **sizes
+    )
+    write_credits(tmp_path, replace(RUN, model=model), 5, ())
+    _, header, text = (tmp_path / "README.md").read_text().split("---\n", 2)
+    assert yaml.safe_load(header).get("base_model") == hub_name
+    assert f"Base model: {named} (hash `{model.sha256}`)" in text

@@ -98,6 +98,7 @@ def test_no_file_passes_on_hostile_keys(tmp_path: Path, form: dict[str, Any]) ->
     for name, data in legitimate.items():
         update_json(source / name, data | hostile | ALIASED | {"attn_implementation": KERNEL})
     export(source, path, **form)
+    assert not [file for file in path.iterdir() if b"auto_map" in file.read_bytes()]
     for file in path.glob("*.json"):
         data = json.loads(file.read_text())
         assert not data.keys() & {*hostile, *ALIASED, "attn_implementation"}

@@ -1,0 +1,70 @@
+"""Compare a GGUF export in llama.cpp with a safetensors export in `transformers`."""
+
+from __future__ import annotations
+
+import math
+import re
+import shutil
+import subprocess
+import tempfile
+import tomllib
+from pathlib import Path
+from typing import Final
+
+import torch
+
+from murmura.node.cli.commands.new import run_file_for
+from murmura.protocols.run import run_from_plain
+from murmura.swarm.huggingface.tokenizer import start_tokens
+from murmura.swarm.learner.saving import describe, save_model
+from murmura.swarm.models.registry import build_stage
+
+_PROGRAM: Final = "llama-perplexity"
+_TEXT: Final = Path(__file__).parents[1] / "docs" / "modes.md"
+_CONTEXT: Final = 256
+_CHUNKS: Final = 4
+
+
+def gguf_perplexity_ratio(model_folder: Path) -> float | None:
+    """Export a model with random adapters both ways and compare. None without llama.cpp on PATH."""
+    if shutil.which(_PROGRAM) is None:
+        return None
+    run = run_from_plain(tomllib.loads(run_file_for(str(_TEXT), model=str(model_folder), rank=4)))
+    generator = torch.Generator().manual_seed(0)
+    adapters = {
+        name: value.detach() + 0.01 * torch.randn(value.shape, generator=generator)
+        for name, value in build_stage(run.model, 1, 0, 0).named_parameters()
+        if value.requires_grad
+    }
+    with tempfile.TemporaryDirectory() as scratch:
+        file, folder = Path(scratch, "model.gguf"), Path(scratch, "merged")
+        for path in (file, folder):
+            save_model(path, run, adapters, describe(run, 0), merge=True)
+        return perplexity_ratio(file, folder, _TEXT.read_text("utf-8").strip())
+
+
+def perplexity_ratio(file: Path, folder: Path, text: str) -> float:
+    """Divide llama.cpp's perplexity by that of `transformers`. Each tokenizes the text itself."""
+    options = f"-c {_CONTEXT} -b {_CONTEXT} --chunks {_CHUNKS} -t 1 --no-escape".split()
+    command = [_PROGRAM, "-m", str(file), "-p", text, *options]
+    output = subprocess.run(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=900
+    ).stdout
+    if (found := re.search(rb"Final estimate: PPL = ([\d.]+)", output)) is None:
+        raise RuntimeError(f"{_PROGRAM} failed: {output[-2000:].decode(errors='replace')}")
+    return float(found[1]) / _reference_perplexity(folder, text)
+
+
+@torch.no_grad()
+def _reference_perplexity(folder: Path, text: str) -> float:
+    """As in llama.cpp, each chunk starts with any BOS, and only its second half is scored."""
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    tokenizer = AutoTokenizer.from_pretrained(folder)
+    network = AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
+    chunks = torch.tensor(tokenizer.encode(text)[: _CHUNKS * _CONTEXT]).view(_CHUNKS, _CONTEXT)
+    for start in start_tokens(tokenizer):
+        chunks[:, 0] = start
+    labels = chunks.clone()
+    labels[:, : _CONTEXT // 2 + 1] = -100
+    return math.exp(network(chunks, labels=labels).loss)

@@ -1,0 +1,105 @@
+"""`murmura chat`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from murmura.node.cli.commands.export import export_current
+from murmura.node.cli.model_options import (
+    load_source,
+    model_options,
+    seed_option,
+    temperature_option,
+)
+from murmura.node.cli.options import FiniteRange
+from murmura.node.errors import NodeError
+from murmura.protocols.shown import shown_lines
+
+if TYPE_CHECKING:
+    from murmura.node.serving.conversation import Conversation
+
+_KEYS: Final = "/clear starts a new conversation, Ctrl-C stops an answer, /exit or Ctrl-D quits."
+
+
+@click.command(epilog=_KEYS)
+@click.option("--system", default="", metavar="TEXT", help="System message.")
+@click.option(
+    "--max-tokens", type=click.IntRange(1), metavar="N", help="Maximum length of an answer."
+)
+@temperature_option
+@click.option(
+    "--top-p",
+    type=FiniteRange(0.0, 1.0),
+    default=1.0,
+    metavar="P",
+    help="Sample from the likeliest tokens whose probabilities sum to P.",
+)
+@seed_option
+@model_options
+def command(
+    *,
+    system: str,
+    max_tokens: int | None,
+    temperature: float,
+    top_p: float,
+    seed: int | None,
+    **which: Any,
+) -> None:
+    """Chat with MODEL, or with the model of this node's run.
+
+    MODEL is the output of `murmura export` or a `save_pretrained` directory. Each line of input is
+    one message.
+    """
+    model = load_source(export_current, **which).model
+    from murmura.node.serving.conversation import Conversation
+    from murmura.swarm.inference.sampling import Sampling
+
+    sampling = Sampling(temperature=temperature, top_p=top_p, seed=seed)
+    conversation = Conversation(model, sampling, system=system, max_tokens=max_tokens)
+    interactive = sys.stdin.isatty()
+    for line in map(str.strip, _typed_lines() if interactive else sys.stdin):
+        if line in ("/exit", "/quit", "/bye"):
+            return
+        try:
+            if line == "/clear":
+                conversation.clear()
+            elif line:
+                _answer(conversation, line)
+        except (NodeError, KeyboardInterrupt) as error:
+            if not interactive:
+                raise
+            click.echo(shown_lines(str(error)) or "(stopped)", err=True)
+
+
+def _typed_lines() -> Iterator[str]:
+    with suppress(ImportError):
+        import readline  # noqa: F401 - gives `input` line editing and history
+
+    click.echo(_KEYS, err=True)
+    with suppress(EOFError):
+        while True:
+            yield input("> ")
+    click.echo()
+
+
+def _answer(conversation: Conversation, question: str) -> None:
+    from murmura.swarm.inference.model import RequestError
+
+    step = conversation.step
+    try:
+        with closing(conversation.ask(question)) as pieces:
+            for piece in pieces:  # a model may have learned escape sequences
+                click.echo("\t".join(map(shown_lines, piece.split("\t"))), nl=False)
+    except RequestError as error:
+        raise NodeError(str(error)) from error
+    finally:
+        click.echo()
+    if conversation.dropped_turns:
+        click.echo("(the oldest messages no longer fit the model's context)", err=True)
+    if conversation.step != step:
+        click.echo(f"(answered with the weights of step {conversation.step})", err=True)

@@ -1,0 +1,90 @@
+"""What `murmura chat`, `serve` and `generate` share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from murmura.node.cli.options import F, FiniteRange, node_options
+from murmura.protocols.shown import shown
+
+if TYPE_CHECKING:
+    from murmura.node.serving.source import Source
+
+temperature_option = click.option(
+    "--temperature",
+    type=FiniteRange(0.0, 10.0),
+    default=0.8,
+    show_default=True,
+    metavar="T",
+    help="Sampling temperature: 0 is greedy, 1 samples from the model's distribution.",
+)
+seed_option = click.option(
+    "--seed",
+    type=click.IntRange(0, 2**63 - 1),
+    default=None,
+    metavar="N",
+    help="Random seed, for reproducible output.",
+)
+
+
+def model_options(function: F) -> F:
+    """Add the arguments of `load_source`."""
+    function = node_options(function)
+    for add in (
+        click.option(
+            "--threads", type=click.IntRange(1, 1024), metavar="N", help="Compute threads."
+        ),
+        click.option("--device", metavar="NAME", help="auto, cpu, cuda or cuda:N."),
+        click.option(
+            "--trust-chat-template",
+            is_flag=True,
+            help="If the run has no chat format: execute its model's Jinja chat template.",
+        ),
+        click.argument("model", required=False, type=click.Path(path_type=Path)),
+    ):
+        function = add(function)
+    return function
+
+
+def load_source(
+    export: Callable[..., dict[str, Any]],
+    *,
+    model: Path | None,
+    device: str | None,
+    threads: int | None,
+    trust_chat_template: bool,
+    **places: str | None,
+) -> Source:
+    """Open the model and describe it on stderr. Raises NodeError."""
+    from murmura.node.host.config import load
+    from murmura.node.host.container import cores_available
+    from murmura.swarm.hosting.threads import load_torch
+
+    given = {"device": device, "threads": threads, **places}
+    flags = {name: value for name, value in given.items() if value is not None}
+    file = flags.pop("config_file", None)
+    settings = load(flags, config_file=Path(str(file)) if file else None)
+    load_torch(settings.config.threads or cores_available())
+    from murmura.node.serving.source import open_source
+
+    def snapshot(path: Path) -> None:
+        for warning in export(path, options={}, folders=(), places=places).get("warnings", ()):
+            click.echo(shown(warning), err=True)
+
+    source = open_source(
+        model and model.expanduser(),
+        settings.paths,
+        snapshot,
+        device=settings.config.device,
+        trust_template=trust_chat_template,
+    )
+    click.echo(f"{shown(source.name)}: {source.description}", err=True)
+    if source.model.render is None:
+        click.echo("There is no chat format, so the model continues messages as text.", err=True)
+    if source.has_unused_template:
+        click.echo("If you trust the model's source, --trust-chat-template uses its own.", err=True)
+    return source

@@ -1,0 +1,128 @@
+"""Open the model behind `murmura chat` and `murmura serve`. Loads torch."""
+
+from __future__ import annotations
+
+import tempfile
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import torch
+from torch import Tensor
+
+from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
+from murmura.node.host.paths import Paths
+from murmura.node.run.model import open_model
+from murmura.node.serving.stages import Stages, open_stages
+from murmura.protocols.run import HuggingFaceSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import find_device
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.huggingface.chat import format_of, has_template
+from murmura.swarm.huggingface.language_model import language_model, template_renderer
+from murmura.swarm.huggingface.saving import ABOUT
+from murmura.swarm.inference.byte_model import byte_model
+from murmura.swarm.inference.model import LanguageModel, Session, SlidingSession
+from murmura.swarm.state.text_model import TextModel
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    model: LanguageModel
+    name: str
+    description: str
+    """Which weights answer."""
+    folder: Path | None = None
+    """Of a Hugging Face model's tokenizer."""
+    has_unused_template: bool = False
+
+
+def open_source(
+    path: Path | None,
+    paths: Paths,
+    export: Callable[[Path], object],
+    *,
+    device: str,
+    trust_template: bool,
+) -> Source:
+    """Open an export, or without a path this node's run. Raises NodeError.
+
+    Args:
+      export: writes the run's current model.
+      trust_template: execute the chat template even if it came from a run.
+    """
+    try:
+        if path is not None:
+            source = _from_export(path, device)
+            from_peers = path.resolve().is_relative_to(paths.state_dir.resolve())
+            trust_template |= not (from_peers or (path / ABOUT).exists())
+        elif (stages := open_stages(paths)) is not None:
+            source = _from_stages(stages)
+        else:
+            # The state directory is on a disk, whereas /tmp may be memory.
+            parent = paths.state_dir if paths.state_dir.is_dir() else None
+            with tempfile.TemporaryDirectory(prefix="snapshot-", dir=parent) as scratch:
+                export(snapshot := Path(scratch, "model"))
+                return _with_template(_from_export(snapshot, device), trust_template)
+        return _with_template(source, trust_template)
+    except NotRunningError as error:
+        raise NotRunningError(
+            "no node is running, and there is no stored model",
+            "name an exported model, or train one with `murmura run`",
+        ) from error
+    except (DataError, DeviceError) as error:
+        raise ConfigError(str(error)) from error
+    except (MemoryError, torch.OutOfMemoryError) as error:
+        raise NodeError("there is not enough memory to load the model") from error
+    except OSError as error:
+        raise file_error(error, "cannot load the model") from error
+
+
+def _with_template(source: Source, trusted: bool) -> Source:
+    if source.model.render or source.folder is None or not has_template(source.folder):
+        return source
+    if not trusted:
+        return replace(source, has_unused_template=True)
+    return replace(source, model=replace(source.model, render=template_renderer(source.folder)))
+
+
+def _from_export(path: Path, device: str) -> Source:
+    opened = open_model(path)
+    opened.module.to(find_device(device))
+    model, lock = opened.language_model(), threading.Lock()
+    step = opened.step if opened.run else None
+    return Source(
+        replace(model, open_session=lambda: _LocalSession(model.open_session(), lock, step)),
+        opened.run or path.resolve().name,
+        "local weights" if step is None else f"the weights of step {step:,}",
+        None if isinstance(opened, TextModel) else opened.folder,
+    )
+
+
+def _from_stages(stages: Stages) -> Source:
+    run, folder = stages.run, None
+    if isinstance(run.model, HuggingFaceSpec):
+        folder = Path(run.model.folder)
+        model = language_model(folder, stages.session, format_of(run.data))
+        model = replace(model, context=min(model.context, stages.context))
+    else:
+        model = byte_model(partial(SlidingSession, stages.session, stages.context + 1))
+    return Source(model, run.name, "through the run's stages, whose hosts can read prompts", folder)
+
+
+@dataclass(frozen=True, slots=True)
+class _LocalSession:
+    """Sessions take turns: one forward pass uses all cores, and some models keep state during it."""
+
+    inner: Session
+    lock: threading.Lock
+    step: int | None
+
+    def feed(self, tokens: Sequence[int]) -> Tensor:
+        with self.lock:
+            return self.inner.feed(tokens)
+
+    def close(self) -> None:
+        self.inner.close()

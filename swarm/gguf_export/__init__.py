@@ -1,0 +1,1 @@
+"""Export a trained model as GGUF, the format of llama.cpp and ollama."""

@@ -1,0 +1,111 @@
+"""A Hugging Face model as a `LanguageModel`."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.run import TurnsSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.swarm.chat.errors import UnsupportedError
+from murmura.swarm.chat.render import render_prompt
+from murmura.swarm.chat.template import Template
+from murmura.swarm.datasets.example import Message
+from murmura.swarm.hosting.device import device_of
+from murmura.swarm.huggingface.codec import TokenCodec
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.folder import GENERATION_CONFIG, end_of_text, read_json
+from murmura.swarm.huggingface.stopping import stop_tokens
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.inference.model import LanguageModel, Processor, Renderer, Session
+
+
+def language_model(
+    folder: Path, open_session: Callable[[], Session], chat: ChatFormat | TurnsSpec | None
+) -> LanguageModel:
+    """Describe a model whose weights are elsewhere, from its small files. Raises DataError."""
+    tokenizer, config = load_tokenizer(folder), open_config(folder).get_text_config()
+    backend = open_tokenizer(folder) if isinstance(chat, TurnsSpec) else tokenizer.backend_tokenizer
+    return LanguageModel(
+        codec=TokenCodec(backend, end_of_text(folder) or 0),
+        open_session=open_session,
+        context=context_of(config),
+        vocabulary=config.vocab_size,
+        stops=frozenset(stop_tokens(folder, tokenizer, chat)),
+        render=renderer_of(chat),
+        processors=tuple(processors_of(folder)),
+    )
+
+
+class CachedSession:
+    """A sequence in a whole `transformers` model in this process."""
+
+    step = None
+
+    def __init__(self, network: Any) -> None:
+        self._network = network
+        known = inspect.signature(network.forward).parameters
+        self._cache = next((n for n in ("cache", "cache_params") if n in known), "past_key_values")
+        self._options: dict[str, Any] = {"logits_to_keep": 1} if "logits_to_keep" in known else {}
+
+    def feed(self, tokens: Sequence[int]) -> Tensor:
+        ids = torch.tensor([tokens], device=device_of(self._network))
+        with torch.no_grad():
+            output = self._network(input_ids=ids, use_cache=True, **self._options)
+        self._options[self._cache] = getattr(output, self._cache)
+        logits: Tensor = output.logits[0, -1]
+        return logits
+
+    def close(self) -> None:
+        self._options.pop(self._cache, None)
+
+
+def renderer_of(chat: ChatFormat | TurnsSpec | None) -> Renderer | None:
+    """Return the renderer for a run's format. It executes no template."""
+    if chat is None:
+        return None
+    if isinstance(chat, TurnsSpec):
+        return partial(_render_turns, chat)
+    return partial(render_prompt, chat)
+
+
+def template_renderer(folder: Path) -> Renderer:
+    """Return a renderer that executes the folder's Jinja template. Raises DataError."""
+    return partial(Template(load_tokenizer(folder)).write, prompt=True)
+
+
+def _render_turns(turns: TurnsSpec, messages: Sequence[Message]) -> str:
+    text = turns.opening
+    if messages[0].role == "system":
+        text = turns.before_system + messages[0].content + turns.after_system
+        messages = messages[1:]
+    if [m.role for m in messages] != ["user", "assistant"] * (len(messages) // 2) + ["user"]:
+        raise UnsupportedError("the chat template does not support this order of roles")
+    after = {"user": turns.answer, "assistant": turns.end + turns.question}
+    return text + "".join(message.content + after[message.role] for message in messages)
+
+
+def processors_of(folder: Path) -> Iterator[Processor]:
+    """Yield the repetition settings, which `transformers` applies to greedy output too."""
+    from transformers import NoRepeatNGramLogitsProcessor, RepetitionPenaltyLogitsProcessor
+
+    file = folder / GENERATION_CONFIG
+    settings = read_json(file) if file.is_file() else {}
+    penalty, size = settings.get("repetition_penalty"), settings.get("no_repeat_ngram_size")
+    if isinstance(penalty, int | float) and 0.01 < penalty < 100:
+        yield RepetitionPenaltyLogitsProcessor(float(penalty))
+    if isinstance(size, int) and size > 0:
+        yield NoRepeatNGramLogitsProcessor(size)
+
+
+def context_of(config: Any) -> int:
+    """Return the number of tokens that a model sees at once."""
+    seen = getattr(config, "max_position_embeddings", None)
+    return seen if isinstance(seen, int) and seen > 1 else 1024

@@ -1,0 +1,1 @@
+"""Turn logits into text, whether the model is in this process or spread over a pipeline."""

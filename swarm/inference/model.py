@@ -1,0 +1,99 @@
+"""What text generation needs from a model. All calls block."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Protocol, TypeAlias
+
+from torch import Tensor
+
+from murmura.swarm.datasets.example import Message
+
+Processor: TypeAlias = Callable[[Tensor, Tensor], Tensor]
+"""Maps the tokens so far (1, T) and logits (1, vocabulary) to new logits, as in `transformers`."""
+Renderer: TypeAlias = Callable[[Sequence[Message]], str]
+"""Returns the prompt for the next answer. Raises UnsupportedError."""
+
+
+class RequestError(Exception):
+    """A request that this model cannot answer."""
+
+
+class ContextError(RequestError):
+    """The prompt and its completion do not fit the model's context."""
+
+
+class Session(Protocol):
+    """One sequence and its cache."""
+
+    @property
+    def step(self) -> int | None:
+        """The training step of the weights behind the last logits, if known."""
+
+    def feed(self, tokens: Sequence[int]) -> Tensor:
+        """Append tokens and return the logits of the next one, (vocabulary,)."""
+
+    def close(self) -> None:
+        """Free the cache."""
+
+
+class Decoder(Protocol):
+    """Decodes a stream of tokens."""
+
+    def step(self, token: int) -> str:
+        """Return the new text, which is empty while a character is incomplete."""
+
+    def flush(self) -> str:
+        """Return the text of the tokens that were held back."""
+
+
+class Codec(Protocol):
+    """Converts between text and tokens."""
+
+    def encode(self, text: str, *, add_special_tokens: bool) -> list[int]:
+        """Return at least one token."""
+
+    def decoder(self, prompt: Sequence[int]) -> Decoder:
+        """Return a decoder for the tokens that follow a prompt."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LanguageModel:
+    """A source of logits with its tokenizer and chat format."""
+
+    codec: Codec
+    open_session: Callable[[], Session]
+    context: int
+    """The most tokens in a prompt and its completion together."""
+    vocabulary: int
+    stops: frozenset[int] = frozenset()
+    render: Renderer | None = None
+    """None if the model only continues text."""
+    processors: tuple[Processor, ...] = ()
+    """From the model's generation config."""
+
+
+class SlidingSession:
+    """A session without a length limit: when the context is full, it keeps the later half."""
+
+    def __init__(self, open_session: Callable[[], Session], context: int) -> None:
+        self._open, self._context = open_session, context
+        self._session = open_session()
+        self._window: list[int] = []
+
+    @property
+    def step(self) -> int | None:
+        return self._session.step
+
+    def feed(self, tokens: Sequence[int]) -> Tensor:
+        tokens = tokens[-self._context + 1 :]
+        self._window += tokens
+        if len(self._window) >= self._context:
+            del self._window[: -(self._context // 2)]
+            self._session.close()
+            self._session, tokens = self._open(), tuple(self._window)
+        return self._session.feed(tokens)
+
+    def close(self) -> None:
+        self._session.close()

@@ -1,0 +1,226 @@
+"""`murmura serve`'s API, through the official client."""
+
+import socket
+import threading
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import openai
+import pytest
+import trio
+
+from murmura.node.host.http_address import parse_address
+from murmura.node.http.listener import CONNECTIONS_MAX
+from murmura.node.http.openai_api import serve_api
+from murmura.node.http.server import listen
+from murmura.node.serving.scheduler import Scheduler
+from tests.node.serving.scripted import ANSWER, Scripted
+from tests.patience import PATIENCE_S
+
+pytestmark = pytest.mark.filterwarnings("ignore:deprecated$")  # the client's `completions`
+HELLO = {"model": "any", "messages": [{"role": "user", "content": "Hello"}]}
+
+
+@contextmanager
+def serving(script, scheduler, api_key=""):
+    started = Future()
+
+    async def main():
+        listener, address = await listen(parse_address("0"), option="--listen")
+        with trio.CancelScope() as scope:
+            started.set_result((address, scope, trio.lowlevel.current_trio_token()))
+            await serve_api(listener, script.model, scheduler, name="letters", api_key=api_key)
+
+    with ThreadPoolExecutor() as pool:
+        server = pool.submit(trio.run, main)
+        address, scope, token = started.result(PATIENCE_S)
+        try:
+            with openai.OpenAI(
+                base_url=f"http://{address}/v1", api_key="key", max_retries=0, timeout=PATIENCE_S
+            ) as client:
+                yield client
+        finally:
+            script.tokens.release(100)
+            token.run_sync_soon(scope.cancel)
+            server.result()
+    assert (script.open, scheduler.admitted) == (set(), 0)
+
+
+@pytest.fixture
+def script():
+    return Scripted()
+
+
+@pytest.fixture
+def scheduler():
+    return Scheduler(parallel=1, queue=1)
+
+
+@pytest.fixture
+def client(script, scheduler):
+    with serving(script, scheduler) as client:
+        yield client
+
+
+def refused(kind, detail):
+    return pytest.raises(kind, check=lambda error: detail in str(error.body))
+
+
+def until(condition):
+    deadline = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def connect(client):
+    return socket.create_connection((client.base_url.host, client.base_url.port), PATIENCE_S)
+
+
+def post(client, body):
+    connection = connect(client)
+    head = b"POST /v1/completions HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+    connection.sendall(head % len(body) + body)
+    return connection
+
+
+def test_the_model_is_listed(client):
+    assert list(client.models.list()) == [client.models.retrieve("letters")]
+    with refused(openai.NotFoundError, "model_not_found"):
+        client.models.retrieve("other")
+    with refused(openai.NotFoundError, "invalid_request_error"):
+        client.embeddings.create(model="letters", input="a")
+
+
+@pytest.mark.parametrize(
+    ("options", "text", "reason", "tokens"),
+    [
+        ({"stop": None, "user": "ignored"}, ANSWER, "stop", 21),
+        ({"max_tokens": 4}, "Grü", "length", 4),
+        ({"max_completion_tokens": 3}, "Gr\ufffd", "length", 3),
+        ({"stop": ", f"}, "Grüße", "stop", 10),
+        ({"stop": ["friends", "Bye!", ""]}, ANSWER, "stop", 21),
+    ],
+)
+def test_an_answer_is_the_same_whole_and_streamed(client, options, text, reason, tokens):
+    whole = client.chat.completions.create(**HELLO, **options)
+    assert (whole.choices[0].message.content, whole.choices[0].finish_reason) == (text, reason)
+    assert (whole.usage.completion_tokens, whole.usage.total_tokens) == (tokens, 5 + tokens)
+    *chunks, last = client.chat.completions.create(
+        **HELLO, **options, stream=True, stream_options={"include_usage": True}
+    )
+    assert "".join(chunk.choices[0].delta.content or "" for chunk in chunks) == text
+    assert (chunks[-1].choices[0].finish_reason, last.usage) == (reason, whole.usage)
+    for response in (whole, *chunks, last):
+        assert type(response).model_validate(response.to_dict()).system_fingerprint == "step-7"
+
+
+def test_text_completions_take_batches_and_token_ids(client, script):
+    found = client.completions.create(model="", prompt=["a", "bc"], n=2, max_tokens=2, echo=True)
+    assert [choice.text for choice in found.choices] == ["aGr", "aGr", "bcGr", "bcGr"]
+    assert (found.usage.prompt_tokens, found.usage.completion_tokens) == (3, 8)
+    chunks = client.completions.create(model="", prompt=[72, 105], stream=True)
+    assert "".join(chunk.choices[0].text for chunk in chunks).encode() == script.answer[:16]
+    assert script.prompts[-1] == "Hi"
+
+
+def test_messages_may_have_parts(client, script):
+    system = {"role": "developer", "content": [{"type": "text", "text": "Be brief."}]}
+    client.chat.completions.create(model="", messages=[system, *HELLO["messages"]])
+    assert script.prompts == ["Be brief.\nHello"]
+
+
+@pytest.mark.parametrize(
+    ("body", "problem"),
+    [
+        ({"messages": []}, "'param': 'messages'"),
+        ({"messages": [{"role": "robot", "content": "a"}]}, "role"),
+        ({"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}, "content"),
+        ({"messages": [{"role": "user", "content": "a" * 20_000}]}, "context_length_exceeded"),
+        ({"max_tokens": 10**9}, "context_length_exceeded"),
+        ({"max_tokens": 0}, "'param': 'max_tokens'"),
+        ({"temperature": "hot"}, "'param': 'temperature'"),
+        ({"temperature": 10**400}, "'param': 'temperature'"),
+        ({"logit_bias": {"a": 1}}, "token IDs"),
+        ({"logit_bias": {"256": 1}}, "token IDs"),
+        ({"tools": [{}]}, "tools: is not supported"),
+    ],
+)
+def test_bad_requests_are_refused_before_streaming(client, body, problem):
+    with refused(openai.BadRequestError, problem):
+        client.chat.completions.create(**HELLO, stream=True, extra_body=body)
+
+
+@pytest.mark.parametrize("body", [b"", b"[]", b"{}", b"\xff", b"[" * 9999, b'{"prompt": []}'])
+def test_malformed_bodies_are_refused(client, body):
+    with post(client, body) as connection:
+        assert connection.recv(12) == b"HTTP/1.1 400"
+
+
+@pytest.mark.parametrize("size", [1 << 20, 20 << 20])
+def test_an_oversized_body_is_refused(client, size):
+    with pytest.raises(openai.APIStatusError, match=r"413.*exceeds"):
+        client.completions.create(model="", prompt="a" * size)
+
+
+def test_a_full_queue_refuses_and_a_departed_client_frees_its_place(client, script, scheduler):
+    script.tokens = threading.Semaphore(1)
+    with client.chat.completions.create(**HELLO, stream=True) as running:
+        with post(client, b'{"prompt": "waiting"}'):
+            until(lambda: scheduler.admitted == 2)
+            with pytest.raises(openai.RateLimitError, match="queue is full"):
+                client.chat.completions.create(**HELLO)
+        until(lambda: scheduler.admitted == 1)
+        script.tokens.release(100)
+        assert list(running)[-1].choices[0].finish_reason == "stop"
+    assert script.prompts == ["Hello"]
+
+
+@pytest.mark.parametrize("stream", [b"true", b"false"])
+def test_a_disconnect_frees_the_cache(client, script, stream):
+    script.answer, script.tokens = b"a" * 16_000, threading.Semaphore(2)
+    with post(client, b'{"prompt": "", "max_tokens": 16000, "stream": %s}' % stream):
+        until(lambda: script.open)
+    until(lambda: script.tokens.release() or not script.open)  # too few permits to finish
+
+
+def test_idle_connections_do_not_displace_an_answer(client, script):
+    script.tokens = threading.Semaphore(1)
+    with client.chat.completions.create(**HELLO, stream=True) as running, ExitStack() as stack:
+        idle = [stack.enter_context(connect(client)) for _ in range(CONNECTIONS_MAX + 5)]
+        assert idle[0].recv(1) == b""
+        script.tokens.release(100)
+        assert list(running)[-1].choices[0].finish_reason == "stop"
+
+
+@pytest.mark.slow
+def test_an_answer_outlasts_the_timeout_of_a_stalled_request(client, script):
+    script.tokens = threading.Semaphore(1)
+    with (
+        client.chat.completions.create(**HELLO, stream=True) as running,
+        connect(client) as stalled,
+    ):
+        stalled.sendall(b"POST /v1/completions HTTP/1.1\r\n")
+        assert stalled.recv(1) == b""
+        script.tokens.release(100)
+        assert list(running)[-1].choices[0].finish_reason == "stop"
+
+
+@pytest.mark.parametrize(
+    ("answer", "error"), [(b"", openai.InternalServerError), (b"Hi", openai.APIError)]
+)
+def test_a_failure_of_the_model_reaches_the_client(client, script, answer, error):
+    script.answer = answer
+    with pytest.raises(error, match="no replica"):
+        list(client.chat.completions.create(**HELLO, stream=True))
+
+
+@pytest.mark.parametrize("headers", [{"Host": "a.example"}, {"Origin": "http://a.example"}])
+def test_other_names_and_origins_need_a_key(client, script, scheduler, headers):
+    with pytest.raises(openai.PermissionDeniedError):
+        client.models.list(extra_headers=headers)
+    with serving(script, scheduler, api_key="secret") as guarded:
+        with refused(openai.AuthenticationError, "invalid_api_key"):
+            guarded.chat.completions.create(**HELLO)
+        assert guarded.with_options(api_key="secret").models.list(extra_headers=headers).data

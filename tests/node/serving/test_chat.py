@@ -1,0 +1,131 @@
+"""`murmura chat`, and how it and `murmura serve` find their model."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+from click.testing import CliRunner
+
+from murmura.node.cli.entry import murmura
+from murmura.node.errors import ConfigError, NotRunningError
+from murmura.node.serving.conversation import Conversation
+from murmura.node.serving.source import Source
+from murmura.protocols.shown import shown_lines
+from murmura.swarm.datasets.example import Message
+from murmura.swarm.huggingface.chat import turns_of
+from murmura.swarm.huggingface.language_model import renderer_of, template_renderer
+from murmura.swarm.inference.model import ContextError
+from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.learner.saving import describe, save_model
+from tests.node.serving.scripted import Scripted
+from tests.swarm.gguf_export.exports import tuned
+from tests.swarm.huggingface.families import write_family
+from tests.swarm.huggingface.folders import transformers
+from tests.swarm.huggingface.test_exports import load
+
+
+@pytest.fixture
+def cli(tmp_path):
+    def invoke(*arguments, typed="Hi\n"):
+        own = (
+            "--state-dir",
+            tmp_path / "state",
+            "--runtime-dir",
+            tmp_path,
+            "--threads",
+            torch.get_num_threads(),
+        )
+        return CliRunner().invoke(murmura, list(map(str, (*arguments, *own))), input=typed)
+
+    return invoke
+
+
+def test_a_conversation_with_an_export_equals_transformers(tmp_path, cli):
+    run, parameters = tuned(write_family("smollm2", tmp_path / "base"), rank=2)
+    for name in ("adapters", "merged"):
+        save_model(tmp_path / name, run, parameters, describe(run, 1), merge=name == "merged")
+    tokenizer = transformers.AutoTokenizer.from_pretrained(tmp_path / "merged")
+    messages, expected = [{"role": "system", "content": "Be brief."}], ""
+    for question in ("Hi", "And then?"):
+        messages.append({"role": "user", "content": question})
+        inputs = tokenizer.apply_chat_template(
+            messages, add_generation_prompt=True, return_tensors="pt"
+        )
+        tokens = load(tmp_path / "merged").generate(**inputs, max_new_tokens=8)
+        answer = tokenizer.decode(tokens[0, inputs.input_ids.size(1) :], skip_special_tokens=True)
+        messages.append({"role": "assistant", "content": answer})
+        expected += answer + "\n"
+    options = ("--system", "Be brief.", "--temperature", 0, "--max-tokens", 8)
+    for name in ("adapters", "merged"):
+        result = cli("chat", tmp_path / name, *options, typed="Hi\nAnd then?\n")
+        assert shown_lines(result.stdout) == shown_lines(expected), result.exception
+
+
+def test_commands_and_escape_sequences(cli, monkeypatch):
+    script = Scripted()
+    script.answer = b"\t\x1b[2J\0"
+    monkeypatch.setattr(
+        "murmura.node.serving.source.open_source", lambda *_, **__: Source(script.model, "a", "b")
+    )
+    result = cli("chat", typed="one\n\ntwo\n/clear\nthree\n/exit\nfour\n")
+    assert result.stdout == "\t\\x1b[2J\n" * 3
+    assert script.prompts == ["one", "one\t\x1b[2J\ntwo", "three"]
+    assert result.stderr.count("step 7") == 1
+
+
+def test_old_turns_make_room_and_failed_ones_change_nothing():
+    script = Scripted()
+    script.answer = b"!\0"
+    conversation = Conversation(
+        replace(script.model, context=16), Sampling(), system="S", max_tokens=99
+    )
+    for question in ("one", "two"):
+        list(conversation.ask(question))
+    with pytest.raises(ContextError):
+        list(conversation.ask("far too long for the model"))
+    interrupted = conversation.ask("no")
+    next(interrupted)
+    interrupted.close()
+    list(conversation.ask("three"))
+    assert (script.prompts[-1], conversation.dropped_turns) == ("S\ntwo!\nthree", 1)
+    assert not script.open
+
+
+@pytest.mark.parametrize(
+    ("place", "flags", "executed"),
+    [
+        ("own", (), True),
+        ("export", (), False),
+        ("state/model", (), False),
+        ("export", ("--trust-chat-template",), True),
+    ],
+)
+def test_a_template_from_a_run_is_executed_only_on_request(tmp_path, cli, place, flags, executed):
+    folder = write_family("smollm2", tmp_path / place)
+    (folder / "chat_template.jinja").write_text("{{ raise_exception('executed') }}")
+    if place == "export":
+        (folder / "murmura.json").write_text("{}")
+    result = cli("chat", folder, "--max-tokens", 1, *flags)
+    assert ("template rejects" in str(result.exception)) == executed
+    assert ("--trust-chat-template" in result.stderr) == (result.exit_code == 0) != executed
+
+
+def test_the_format_of_older_runs_renders_like_the_template(tmp_path):
+    folder = write_family("smollm2", tmp_path)
+    messages = [Message(role, role) for role in ("system", "user", "assistant", "user")]
+    for some in (messages, messages[1:]):
+        assert renderer_of(turns_of(folder))(some) == template_renderer(folder)(some)
+
+
+def test_without_a_run_a_model_must_be_named(cli):
+    error = cli("chat").exception
+    assert isinstance(error, NotRunningError)
+    assert "name an exported model" in error.hint
+
+
+@pytest.mark.parametrize("key", [(), ("--api-key", "")])
+def test_serving_beyond_loopback_requires_a_key(cli, monkeypatch, key):
+    monkeypatch.setattr("murmura.node.http.server.listen", None)
+    error = cli("serve", "--listen", "0.0.0.0:0", *key).exception
+    assert isinstance(error, ConfigError)
+    assert "API key" in error.reason
