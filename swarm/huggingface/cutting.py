@@ -18,6 +18,7 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import CausalLm, bare, build_whole, open_weights, skeleton
 from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.huggingface.offline import offline
@@ -128,6 +129,20 @@ def check_cut(folder: Path) -> None:
         )
 
 
+@functools.lru_cache(maxsize=8)
+@offline()
+def check_cached(folder: Path) -> None:
+    """Compare cached decoding in the stages of a tiny copy with the whole. Raises DataError."""
+    config = open_config(folder, tied=False)
+    problem = f"the stages of a {config.model_type!r} model cannot use a KV cache"
+    try:
+        difference = _cached_difference(_tiny(config))
+    except Exception as error:  # as in `check_cut`
+        raise DataError(f"{problem}: {type(error).__name__}: {str(error)[:200]}") from error
+    if not difference <= _TOLERANCE:
+        raise DataError(f"{problem}: their logits differ from the whole model's")
+
+
 def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
     """Return a config with narrow layers, and every other value as it is."""
     heads = config.num_attention_heads
@@ -147,14 +162,33 @@ def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
     return type(config).from_dict(data | known | {"num_hidden_layers": layers})
 
 
-def _difference(config: PreTrainedConfig) -> float:
-    """Return how far outputs and gradients of three stages are from those of the whole, relative to the largest number."""
+def _trial(config: PreTrainedConfig) -> tuple[CausalLm, list[CausalLm], Tensor]:
+    """Return a model, its stages, and tokens to compare them on."""
     whole = CausalLm(bare(config)).train()
     count = config.num_hidden_layers
     cuts = [cut_of(layers=count, stages=_STAGES, stage=stage) for stage in range(_STAGES)]
     stages = [cut_network(copy.deepcopy(whole.network), cut).train() for cut in cuts]
     generator = torch.Generator().manual_seed(0)
     tokens = torch.randint(3, _TINY_VOCABULARY, (2, _TINY_TOKENS + 1), generator=generator)
+    return whole, stages, tokens
+
+
+@torch.no_grad()
+def _cached_difference(config: PreTrainedConfig) -> float:
+    whole, stages, tokens = _trial(config)
+    caches = [DecoderCache(stage) for stage in stages]
+    half = _TINY_TOKENS // 2
+    for chunk in tokens[:, :half], tokens[:, half:-1], tokens[:, -1:]:
+        x = chunk
+        for stage, cache in zip(stages, caches, strict=True):
+            x = cache.feed(stage, x)
+    wanted = whole(tokens)[:, -1]
+    return float((x[:, -1] - wanted).abs().max() / wanted.abs().max())
+
+
+def _difference(config: PreTrainedConfig) -> float:
+    """Return how far outputs and gradients of three stages are from those of the whole, relative to the largest number."""
+    whole, stages, tokens = _trial(config)
     x, targets = tokens[:, :-1], tokens[:, 1:]
     wanted = _trained(whole, [whole], x, targets)
     found = _trained(stages[-1], stages, x, targets)

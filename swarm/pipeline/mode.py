@@ -15,6 +15,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.frames import Limits
+from murmura.protocols.generation.calls import GENERATE_SERVICE
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
@@ -22,14 +23,19 @@ from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.schema import encode
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.corpus.opening import open_text
 from murmura.swarm.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.generation.client import GenerationClient
+from murmura.swarm.generation.samples import Samples
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
-from murmura.swarm.pipeline.data import load_dataset
+from murmura.swarm.pipeline.data import microbatches_over
 from murmura.swarm.pipeline.export import export_best, export_run
 from murmura.swarm.pipeline.final_validation import FinalValidation
+from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.hooks import PeerHooks
+from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.info import JOURNAL, MODE
 from murmura.swarm.pipeline.journal import Journal
 from murmura.swarm.pipeline.merging import HistoryEndsError
@@ -77,6 +83,8 @@ class PipelineMode:
         self._cadence_bytes = checkpoint_bytes(context.run)
         self._peer: PipelinePeer | None = None
         self._resources: Resources | None = None
+        self._generation: Generation | None = None
+        self._samples = Samples()
         self._presence = Presence(
             context.host,
             context.directory,
@@ -117,7 +125,12 @@ class PipelineMode:
     # --- what the node calls ---
 
     def wire(self) -> Mapping[str, Endpoint]:
-        return wire_of(self._peer) if self._peer is not None else {}
+        if self._peer is None or self._generation is None:
+            return {}
+        return {**wire_of(self._peer), GENERATE_SERVICE: self._generation.endpoint}
+
+    def generation(self) -> GenerationClient | None:
+        return self._generation.client if self._generation is not None else None
 
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -162,7 +175,15 @@ class PipelineMode:
             peer.trainer.learn_links(context.is_relayed)
             self._begun = True
             self._note_membership()
-            nursery.start_soon(self._prepare_data, peer)
+            self._generation = generation = Generation(
+                peer,
+                resources,
+                random.Random(rng.getrandbits(64)),
+                cache_bytes=node_options.generate_cache_bytes,
+                folder=context.folder,
+            )
+            nursery.start_soon(generation.run)
+            nursery.start_soon(self._prepare_data, peer, generation.client)
             nursery.start_soon(self._presence.run)
             task_status.started()
             try:
@@ -170,7 +191,7 @@ class PipelineMode:
                 await self._go_back()
             finally:
                 self._note_end(peer)
-                self._peer = self._resources = None
+                self._peer = self._resources = self._generation = None
 
     def _note_end(self, peer: PipelinePeer) -> None:
         """When another history stays, this service fails, and is begun again as a newcomer to that one."""
@@ -260,7 +281,10 @@ class PipelineMode:
             "data_problem": self._data_problem or None,
             "journal_problem": self._journal_problem or None,
             "history_given_up": self._gave_up or None,
+            "sample": self._samples.latest,
         }
+        if self._generation is not None:
+            status |= self._generation.server.status()
         peer = self._peer
         if peer is None or self._resources is None:
             return status
@@ -362,9 +386,14 @@ class PipelineMode:
             stepped=self._stepped,
             fetch_weights=self._context.fetch_weights,
             on_disk=self._on_disk,
-            before_step=functools.partial(retain_stage, self._context.keeper.best),
+            before_step=self._before_step,
             best_part=functools.partial(served_part, self._context.keeper.best),
         )
+
+    def _before_step(self, hosted: HostedStage, record: Record) -> None:
+        retain_stage(self._context.keeper.best, hosted, record)
+        if (generation := self._generation) is not None:
+            generation.server.before_step(hosted)
 
     async def _on_disk(self, stage: int, record: Record) -> Mapping[str, Tensor] | None:
         """Return the state of a stage after a record, when it was written here: a term has one history."""
@@ -431,13 +460,13 @@ class PipelineMode:
             return PartFacts(epoch=self._last.epoch if self._last is not None else 0)
         return PartFacts(epoch=record.epoch, note=bytes(msgpack.packb(encode(record))))
 
-    async def _prepare_data(self, peer: PipelinePeer) -> None:
+    async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the text and begin to train; without it this node still hosts its stage."""
         node_options = self._context.wishes
         if not node_options.train:
             return
         load = functools.partial(
-            load_dataset,
+            open_text,
             self._run,
             path=node_options.data,
             memory_max_bytes=node_options.memory_max_bytes,
@@ -445,7 +474,10 @@ class PipelineMode:
         )
         try:
             # A pattern may name a whole machine: a node that is asked to leave does not wait for its end.
-            dataset = await trio.to_thread.run_sync(load, abandon_on_cancel=True)
+            text = await trio.to_thread.run_sync(load, abandon_on_cancel=True)
+            dataset = await trio.to_thread.run_sync(
+                microbatches_over, text, self._run, node_options.data, abandon_on_cancel=True
+            )
         except DataError as error:
             self._data_problem = str(error)
             self._final.pending = False
@@ -454,7 +486,9 @@ class PipelineMode:
         if isinstance(dataset, ExampleSampler):
             self._tokens_per_sample = dataset.mean_length
         peer.train_on(dataset)
-        await self._final.run(peer, self._context.rng, self._context.keeper)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._samples.run, self._run, text, client)
+            await self._final.run(peer, self._context.rng, self._context.keeper)
 
     def _syncing(self, reason: str) -> None:
         """Called when a stage's state is to be loaded, and when this node has been expelled."""
@@ -475,6 +509,7 @@ class PipelineMode:
         self._note_membership()
         if record.step >= self._spec.steps:
             self._final.due.set()
+            self._samples.request(last=True)
         if record.step >= self._spec.steps and not self._complete:
             self._complete = True
             log.info("the run is complete: steps=%d, `murmura export PATH` writes it", record.step)
@@ -491,6 +526,7 @@ class PipelineMode:
             self._steps_lately.pop(record.step - _STEPS_LATELY, None)
             if record.held_out_loss is not None:
                 self._held_out = record.held_out_loss
+                self._samples.request(last=False)
         self._record_validation(record)
         self._write_down(record)
 

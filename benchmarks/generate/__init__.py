@@ -1,0 +1,1 @@
+"""Generation through pipeline stages, beside `transformers.generate`."""

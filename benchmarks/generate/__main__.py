@@ -1,0 +1,136 @@
+"""Generate through three stages of real daemons, beside `transformers.generate`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import statistics
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, Final
+
+import torch
+
+from benchmarks.generate.answers import TOKENS, Answer, Baseline, through_stages
+from benchmarks.generate.daemons import CLIENT, STAGES, WAIT_S, figure, finished_run, run_file
+from benchmarks.llama_cpp import gguf_perplexity_ratio
+from benchmarks.real_models.models import model_folder
+from murmura.node.control.local import LocalNode
+from murmura.node.serving.stages import open_stages
+from murmura.swarm.huggingface.language_model import language_model
+from murmura.swarm.inference.model import LanguageModel
+from tests.processes.links import open_links
+
+_PAIRS: Final = 3
+_STREAMS: Final = 4
+_ROUND_TRIP_S: Final = 0.05
+
+
+def measure(folder: Path, source: Path, threads: int) -> dict[str, Any]:
+    run, export = run_file(folder, source), folder / "export"
+    with finished_run(folder / "near", run, (0, 1, 1, 2), threads) as (client, hosts):
+        client.ask("export", timeout_s=WAIT_S, path=str(export), dtype="float32")
+        baseline, model = Baseline(export), _model_at(client, source)
+        expected = baseline.answer()
+        figures = _one_stream(model, baseline)
+        figures |= _failover(model, baseline.prompt, expected, hosts[1:3])
+        figures["four_streams"] = _streams(model, baseline, expected)
+    with (
+        open_links() as links,
+        finished_run(folder / "far", run, range(STAGES), threads, links) as (client, _),
+    ):
+        for link in links.of(CLIENT):
+            link.delay_s = _ROUND_TRIP_S / 2
+        distant = through_stages(_model_at(client, source), baseline.prompt)
+        if around := links.ways_around():
+            raise RuntimeError(f"connections bypass the delay: {around}")
+    figures["links_50_ms"] = {
+        "round_trip_seconds": _ROUND_TRIP_S,
+        "tokens_per_second": round(distant.rate, 2),
+        "speed_ratio_to_local": round(distant.rate / figures["local_tokens_per_second"], 3),
+        "greedy_tokens_differing": distant.differing(expected),
+    }
+    return figures | {"gguf_perplexity_ratio": gguf_perplexity_ratio(export)}
+
+
+def _model_at(client: LocalNode, source: Path) -> LanguageModel:
+    stages = open_stages(client.paths)
+    assert stages is not None
+    return language_model(source, stages.session, None)
+
+
+def _one_stream(model: LanguageModel, baseline: Baseline) -> dict[str, Any]:
+    """The two sides take turns, so that both see the same machine."""
+    pairs = [(through_stages(model, baseline.prompt), baseline.answer()) for _ in range(_PAIRS)]
+    ratios = [round(ours.rate / theirs.rate, 3) for ours, theirs in pairs]
+    return {
+        "tokens": len(pairs[0][0].tokens),
+        "greedy_tokens_differing": max(ours.differing(theirs) for ours, theirs in pairs),
+        "tokens_per_second": round(statistics.median(ours.rate for ours, _ in pairs), 2),
+        "local_tokens_per_second": round(statistics.median(theirs.rate for _, theirs in pairs), 2),
+        "speed_ratio_to_local": statistics.median(ratios),
+        "speed_ratios": ratios,
+    }
+
+
+def _failover(
+    model: LanguageModel, prompt: list[int], expected: Answer, replicas: list[LocalNode]
+) -> dict[str, Any]:
+    def kill() -> None:
+        (computing,) = (node for node in replicas if figure(node, "generation_cache_bytes"))
+        computing.kill()
+
+    answer = through_stages(model, prompt, kill)
+    return {
+        "greedy_tokens_differing_after_kill": answer.differing(expected),
+        "failover_seconds": round(max(b - a for a, b in pairwise(answer.times_s)), 2),
+    }
+
+
+def _streams(model: LanguageModel, baseline: Baseline, expected: Answer) -> dict[str, Any]:
+    began_s = time.perf_counter()
+    with ThreadPoolExecutor(_STREAMS) as pool:
+        answers = list(pool.map(through_stages, [model] * _STREAMS, [baseline.prompt] * _STREAMS))
+    rate = _STREAMS * TOKENS / (time.perf_counter() - began_s)
+    batched = _STREAMS * baseline.answer(batch=_STREAMS).rate
+    return {
+        "tokens_per_second": round(rate, 2),
+        "local_batch_tokens_per_second": round(batched, 2),
+        "speed_ratio_to_local": round(rate / batched, 3),
+        "greedy_tokens_differing": max(answer.differing(expected) for answer in answers),
+    }
+
+
+def _missed(figures: dict[str, Any]) -> list[str]:
+    cases = figures, figures["four_streams"], figures["links_50_ms"]
+    gguf = figures["gguf_perplexity_ratio"]
+    met = {
+        "greedy_tokens_differing": not any(case["greedy_tokens_differing"] for case in cases),
+        "greedy_tokens_differing_after_kill": figures["greedy_tokens_differing_after_kill"] == 0,
+        "failover_seconds": figures["failover_seconds"] <= 3,
+        "speed_ratio_to_local": figures["speed_ratio_to_local"] >= 0.8,
+        "gguf_perplexity_ratio": gguf is None or abs(gguf - 1) <= 0.01,
+    }
+    return [name for name in met if not met[name]]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct", help="with a chat template")
+    add("--threads", type=int, default=1, help="of each process")
+    add("--json", action="store_true", help="print one line of JSON")
+    options, started_s = parser.parse_args(), time.monotonic()
+    torch.set_num_threads(options.threads)
+    with tempfile.TemporaryDirectory() as folder:
+        figures = measure(Path(folder), model_folder(options.model), options.threads)
+    figures |= {"missed": _missed(figures), "seconds": round(time.monotonic() - started_s)}
+    print(json.dumps(figures, indent=None if options.json else 2))
+    return 1 if figures["missed"] else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,64 @@
+"""A finished pipeline run on real daemons, with a client that hosts no stage."""
+
+from __future__ import annotations
+
+import sysconfig
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, Final, cast
+
+from benchmarks.real_models.nodes import write_run
+from murmura.node.control.local import LocalNode
+from tests.processes.links import Links
+
+STAGES: Final = 3
+CLIENT: Final = "client"
+WAIT_S: Final = 300.0
+_TEXT: Final = str(Path(sysconfig.get_path("stdlib"), "argparse.py"))
+
+
+def run_file(folder: Path, model: Path) -> Path:
+    """One step, so that the stages do not have the published weights."""
+    counts = ("steps", "batch", "microbatches", "evaluate_every", "evaluation_samples")
+    values = dict.fromkeys(counts, 1) | {"warmup_steps": 0}
+    return write_run(folder / "run.toml", _TEXT, model, values, stages=STAGES, context=32)
+
+
+@contextmanager
+def finished_run(
+    folder: Path, run: Path, stages: Sequence[int], threads: int, links: Links | None = None
+) -> Iterator[tuple[LocalNode, list[LocalNode]]]:
+    """Yield the client and one host for each of `stages`, once they are idle."""
+    roles = {str(n): ["--stage", str(stage), "--no-train"] for n, stage in enumerate(stages)}
+    nodes: list[LocalNode] = []
+    with ExitStack() as stack:
+        for name, flags in (roles | {CLIENT: ["--no-host"]}).items():
+            flags.extend(("--run", str(run), "--threads", str(threads), "--nice", "0"))
+            flags.extend(("--no-checkpoints", "--notices", "off"))
+            if nodes:
+                flags.extend(("--bootstrap", nodes[0].ask("id")["addresses"][0]))
+            if links is not None:
+                flags.extend(links.flags_for(name))
+            nodes.append(stack.enter_context(LocalNode(folder / name, *flags)))
+            if links is not None:
+                links.attach(name, cast("Any", nodes[-1]))
+            nodes[-1].wait_ready(WAIT_S)
+        *hosts, client = nodes
+        client.wait_until(_is_done, WAIT_S)
+        for host in hosts:
+            host.wait_until(lambda status: _section(status).get("synced"), WAIT_S)
+        yield client, hosts
+
+
+def figure(node: LocalNode, key: str) -> Any:
+    return _section(node.ask("status"))[key]
+
+
+def _section(status: dict[str, Any]) -> dict[str, Any]:
+    return dict(status["services"].get("pipeline", {}))
+
+
+def _is_done(status: dict[str, Any]) -> bool:
+    section = _section(status)
+    return bool(section.get("finished") and (section["sample"] or {}).get("step"))
