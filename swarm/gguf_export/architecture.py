@@ -95,4 +95,4 @@ class Architecture:
         """Interleave each head's halves where llama.cpp's RoPE rotates adjacent features."""
         if self.name != "llama" or name.split(".")[-2] not in ("q_proj", "k_proj"):
             return tensor
-        return tensor.unflatten(0, (-1, 2, self._head // 2)).transpose(1, 2).flatten(0, 2)
+        return torch.unflatten(tensor, 0, (-1, 2, self._head // 2)).transpose(1, 2).flatten(0, 2)
