@@ -14,7 +14,7 @@ from typing import Final
 import torch
 
 from murmura.node.cli.commands.new import run_file_for
-from murmura.protocols.run import run_from_plain
+from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from murmura.swarm.huggingface.tokenizer import start_tokens
 from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.models.registry import build_stage
@@ -23,6 +23,7 @@ _PROGRAM: Final = "llama-perplexity"
 _TEXT: Final = Path(__file__).parents[1] / "docs" / "modes.md"
 _CONTEXT: Final = 256
 _CHUNKS: Final = 4
+_ATTEMPTS: Final = 5
 
 
 def gguf_perplexity_ratio(model_folder: Path) -> float | None:
@@ -30,6 +31,7 @@ def gguf_perplexity_ratio(model_folder: Path) -> float | None:
     if shutil.which(_PROGRAM) is None:
         return None
     run = run_from_plain(tomllib.loads(run_file_for(str(_TEXT), model=str(model_folder), rank=4)))
+    assert isinstance(run.model, HuggingFaceSpec)
     generator = torch.Generator().manual_seed(0)
     adapters = {
         name: value.detach() + 0.01 * torch.randn(value.shape, generator=generator)
@@ -45,14 +47,16 @@ def gguf_perplexity_ratio(model_folder: Path) -> float | None:
 
 def perplexity_ratio(file: Path, folder: Path, text: str) -> float:
     """Divide llama.cpp's perplexity by that of `transformers`. Each tokenizes the text itself."""
-    options = f"-c {_CONTEXT} -b {_CONTEXT} --chunks {_CHUNKS} -t 1 --no-escape".split()
+    options = f"-c {_CONTEXT} -b {_CONTEXT} --chunks {_CHUNKS + 1} -t 1 --no-escape".split()
     command = [_PROGRAM, "-m", str(file), "-p", text, *options]
-    output = subprocess.run(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=900
-    ).stdout
-    if (found := re.search(rb"Final estimate: PPL = ([\d.]+)", output)) is None:
-        raise RuntimeError(f"{_PROGRAM} failed: {output[-2000:].decode(errors='replace')}")
-    return float(found[1]) / _reference_perplexity(folder, text)
+    # The program can exit before its last output is flushed, so read the last but one running mean.
+    for _ in range(_ATTEMPTS):
+        result = subprocess.run(command, capture_output=True, timeout=900)
+        if found := re.search(rb"\[%d\]([\d.]+)," % _CHUNKS, result.stdout):
+            return float(found[1]) / _reference_perplexity(folder, text)
+        if result.returncode:
+            break
+    raise RuntimeError(f"{_PROGRAM} failed: {result.stderr[-2000:].decode(errors='replace')}")
 
 
 @torch.no_grad()

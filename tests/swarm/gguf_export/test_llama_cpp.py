@@ -1,10 +1,12 @@
 """llama.cpp computes with a GGUF export what `transformers` computes with the safetensors export."""
 
+import json
 import shutil
+import socket
 import subprocess
 import tempfile
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import pytest
 import torch
@@ -12,9 +14,10 @@ import torch
 from benchmarks.llama_cpp import perplexity_ratio
 from tests.patience import PATIENCE_S
 from tests.swarm.gguf_export.exports import export_both
-from tests.swarm.huggingface.families import write_family
+from tests.swarm.huggingface.families import TEMPLATES, write_family
 from tests.swarm.huggingface.folders import LETTER, transformers
 from tests.swarm.huggingface.test_exports import load
+from tests.swarm.huggingface.test_saving import update_json
 
 httpx = pytest.importorskip("httpx2")
 pytestmark = [
@@ -27,6 +30,8 @@ TEXTS = [
     "The answer is 42.\n\n",
 ]
 MESSAGES = [{"role": "user", "content": "What is the answer?"}]
+OTHER_TEMPLATES = {"qwen3": (TEMPLATES / "smollm2.jinja").read_text(), "r1_distill": None}
+"""These stand-ins call `rpartition`, which llama.cpp lacks. None selects Murmura's own template."""
 YARN = {"rope_type": "yarn", "factor": 4.0, "original_max_position_embeddings": 128}
 
 
@@ -34,12 +39,12 @@ YARN = {"rope_type": "yarn", "factor": 4.0, "original_max_position_embeddings": 
 def llama_server(file):
     """Yield a function that posts to llama.cpp's server, which listens on a private socket."""
     with tempfile.TemporaryDirectory() as folder:
-        socket = f"{folder}/llama.sock"
+        address = f"{folder}/llama.sock"
         exact = ["-ctk", "f32", "-ctv", "f32", "-fa", "off", "-t", "1", "-c", "512"]
         with (
-            subprocess.Popen(["llama-server", "-m", file, "--host", socket, *exact]) as server,
+            subprocess.Popen(["llama-server", "-m", file, "--host", address, *exact]) as server,
             httpx.Client(
-                transport=httpx.HTTPTransport(uds=socket),
+                transport=httpx.HTTPTransport(uds=address),
                 base_url="http://localhost",
                 timeout=PATIENCE_S,
             ) as client,
@@ -47,13 +52,25 @@ def llama_server(file):
             try:
                 deadline = time.monotonic() + PATIENCE_S
                 while server.poll() is None and time.monotonic() < deadline:
-                    with suppress(httpx.TransportError):
-                        if client.get("/health").is_success:
+                    with socket.socket(socket.AF_UNIX) as probe:
+                        if not probe.connect_ex(address) and client.get("/health").is_success:
                             break
                     time.sleep(0.05)
+                assert server.poll() is None
                 yield lambda path, **body: client.post(path, json=body).raise_for_status().json()
             finally:
                 server.kill()
+
+
+def with_all_merges(base):
+    """Published SentencePiece tokenizers have a merge for every piece; the stand-ins omit some."""
+    from transformers.convert_slow_tokenizer import generate_merges
+
+    data = json.loads((base / "tokenizer.json").read_text())
+    if data["model"]["byte_fallback"]:
+        data["model"]["merges"] = generate_merges(data["model"]["vocab"], None)
+        (base / "tokenizer.json").write_text(json.dumps(data))
+    return base
 
 
 def assert_agreement(file, folder, length=24):
@@ -100,7 +117,10 @@ def assert_agreement(file, folder, length=24):
     ],
 )
 def test_tokens_greedy_output_and_perplexity_agree(tmp_path, family, config, options):
-    file, folder = export_both(write_family(family, tmp_path / "base", **config), **options)
+    base = with_all_merges(write_family(family, tmp_path / "base", **config))
+    if family in OTHER_TEMPLATES:
+        update_json(base / "tokenizer_config.json", {"chat_template": OTHER_TEMPLATES[family]})
+    file, folder = export_both(base, **options)
     assert_agreement(file, folder)
     assert perplexity_ratio(file, folder, LETTER * 60) == pytest.approx(1, abs=5e-4)
 
