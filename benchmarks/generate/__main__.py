@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import statistics
+import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -38,6 +39,7 @@ def measure(folder: Path, source: Path, threads: int) -> dict[str, Any]:
         figures = _one_stream(model, baseline)
         figures |= _failover(model, baseline.prompt, expected, hosts[1:3])
         figures["four_streams"] = _streams(model, baseline, expected)
+    print(f"without added latency: {figures}", file=sys.stderr)
     with (
         open_links() as links,
         finished_run(folder / "far", run, range(STAGES), threads, links) as (client, _),

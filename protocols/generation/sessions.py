@@ -97,7 +97,9 @@ class Sessions(Generic[Cache]):
         more = length * token_bytes - session.cache_bytes
         own = sum(s.cache_bytes for s in self._open.values() if s.account == session.account)
         if self.cache_bytes + more > self._bytes_max or own + more > self._bytes_max // 2:
-            raise RefusedError("busy", f"no room for {length} tokens in --generate-cache-mb")
+            raise RefusedError(
+                "busy", f"no room for {length} tokens (`murmura run --generate-cache-mb`)"
+            )
         if call.position == 0:
             session.cache = None
         session.length, session.computing = length, True

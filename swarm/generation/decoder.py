@@ -13,7 +13,7 @@ from torch import Tensor
 
 from murmura.protocols.generation.calls import TOP_LOGITS, Shapes
 from murmura.protocols.generation.sessions import RefusedError
-from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.generation.models import Cache, context_of, open_cache
 from murmura.swarm.hosting import spool
@@ -43,6 +43,9 @@ class Decoder:
         self._model = model
         self._shapes = shapes
         self._folder = folder
+        # Inference mode is faster, but bypasses the blockwise products of compact frozen weights.
+        has_frozen = isinstance(model, HuggingFaceSpec) and model.lora is not None
+        self._no_grad = torch.no_grad if has_frozen else torch.inference_mode
 
     def measure(self, hosted: HostedModule) -> CacheSize:
         """Decode one token. Raises DataError if the model cannot."""
@@ -56,7 +59,7 @@ class Decoder:
     ) -> tuple[Cache, tuple[WireTensor, ...]]:
         """Return the extended cache and the stage's output. Raises RefusedError, NonFiniteError."""
         cache = cache or open_cache(self._model, hosted.module)
-        with self._parameters(hosted, step), torch.no_grad(), precision(hosted.device):
+        with self._parameters(hosted, step), self._no_grad(), precision(hosted.device):
             y = cache.feed(hosted.module, from_wire(sent).to(hosted.device))
             if self.stage + 1 < self._shapes.stages:
                 y = y.to("cpu", hosted.flat.dtype)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import weakref
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -37,8 +37,8 @@ class Hosting:
     hosted: HostedModule
     stage: int
     term: int
-    hosts: Container[PeerID]
-    """The members that host a stage."""
+    is_host: Callable[[PeerID], bool]
+    """Whether a member hosts any stage."""
 
 
 @dataclass(slots=True)
@@ -79,7 +79,9 @@ class GenerationServer:
         self._cache_bytes = cache_bytes
         self._folder = folder
         self._served: _Served | None = None
-        self._unavailable = "" if cache_bytes else "this node was started with --no-generate"
+        self._unavailable = (
+            "" if cache_bytes else "this node was started with `murmura run --no-generate`"
+        )
         self._tokens = 0
 
     def status(self) -> dict[str, int]:
@@ -146,7 +148,7 @@ class GenerationServer:
         if isinstance(call, FeedCall):
             return Answer(None, await self._feed(served, hosted, peer, call, tensors))
         served.sessions.hold(
-            trio.current_time(), peer, call, step=hosted.version, hosts=peer in hosting.hosts
+            trio.current_time(), peer, call, step=hosted.version, hosts=hosting.is_host(peer)
         )
         return Answer()
 
@@ -170,7 +172,8 @@ class GenerationServer:
     ) -> Sequence[WireTensor]:
         shapes, sessions = self._shapes, served.sessions
         check_untrusted(tensors, shapes.inputs(call.stage, call.count), shapes.vocabulary)
-        size = served.size = served.size or await self._compute.run(served.decoder.measure, hosted)
+        size = served.size or await self._compute.run(served.decoder.measure, hosted)
+        served.size = size
         if call.position + call.count > size.context:
             raise Refusal("not-here", f"the model's context is {size.context} tokens")
         session = sessions.begin(peer, call, step=hosted.version, token_bytes=size.token_bytes)

@@ -85,7 +85,7 @@ class Generation:
         hosted, ledger = self._peer.state.complete, self._peer.ledger
         if hosted is None or ledger.record is None or ledger.member is None:
             return None
-        return Hosting(hosted, hosted.stage, ledger.record.epoch, ledger.view)
+        return Hosting(hosted, hosted.stage, ledger.record.epoch, lambda peer: peer in ledger.view)
 
     def _swarm(self) -> Swarm | None:
         ledger, settings = self._peer.ledger, self._peer.settings
