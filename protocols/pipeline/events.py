@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from murmura.protocols.core import (
@@ -79,7 +80,7 @@ class TallyChanged:
 
 @dataclass(frozen=True, slots=True)
 class ReduceFinished:
-    """We hold the reduced gradient that StartReduce asked for."""
+    """We hold the reduced gradient that StartReduce asked for, or reject it (`rejections`)."""
 
     now_s: float
     index: int
@@ -161,6 +162,8 @@ class StartReduce:
     step: int
     group: tuple[PeerID, ...]
     contributors: tuple[PeerID, ...]
+    counted: Mapping[PeerID, int] = field(default_factory=dict, compare=False, repr=False)
+    """The microbatches in each contributor's gradient."""
 
 
 @dataclass(frozen=True, slots=True)

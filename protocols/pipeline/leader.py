@@ -39,6 +39,7 @@ from murmura.protocols.pipeline.messages import (
 from murmura.protocols.pipeline.progress import ProgressReport
 from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.reducers import Reducers
+from murmura.protocols.pipeline.stalls import STALL_ROUND, StallClock
 from murmura.protocols.pipeline.view import (
     LOSS_MAX,
     Ballot,
@@ -89,12 +90,15 @@ class Leader:
         self._pulse = pulse
         self._pace = 1
         self._beat_at_s = -math.inf
+        self._ungreeted: set[PeerID] = set()
+        """Admitted since the last tick. They expect the fast pace until a heartbeat tells them ours."""
         self._trainers = Pulse(settings.silence_s)
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
         self._digest = b""
         self._members = Membership(me, settings, pulse)
         self._reducers = Reducers(me, self._view, stages=settings.stages)
+        self._stall = StallClock(settings)
         self._reduce_since_s = 0.0
         self._repeat_at_s = math.inf
         self._proposal: Record | None = None
@@ -141,6 +145,9 @@ class Leader:
           inherited: what a promise obliges us to propose.
         """
         fresh_step = record.step + 1 != self.leases.step
+        if any(peer not in view for peer in self._view):
+            self._stall.member_left(now_s)
+        self._ungreeted |= {m.peer for m in view.members if m.since == record.index} - {self.me}
         self._record, self._view, self._digest, self.ballot = record, view, digest, ballot
         self._pulse.watch(now_s, (member.peer for member in view.members))
         self._members.begin(now_s, record, fresh_step=fresh_step)
@@ -160,6 +167,7 @@ class Leader:
         return self._heartbeats() if elected else []
 
     def _open_step(self, now_s: float, step: int, *, elected: bool) -> None:
+        self._stall.open_step(now_s, from_start=not elected)
         trainers = self.leases.trainers()
         ids = self.settings.microbatches + self.settings.evaluation_microbatches
         self.leases = Leases(
@@ -191,6 +199,8 @@ class Leader:
                 return self._take_newcomer(now_s, peer, message)
             case Reduced():
                 return self._take_reduced(now_s, peer, message)
+            case ReduceStuck() if message.ballot.round == STALL_ROUND:
+                return self._take_complaint(now_s, peer, message.peer)
             case ReduceStuck():
                 return self._take_stuck(peer, message)
             case Accepted():
@@ -203,7 +213,8 @@ class Leader:
         """Give slow work more time."""
         if peer not in self._view or report.index != self._record.index:
             return
-        self.leases.extend(now_s, unpack_ids(report.working), self.settings.work_s_max)
+        most_s = min(self.settings.work_s_max, self._stall.limit_s)
+        self.leases.extend(now_s, unpack_ids(report.working), most_s)
         if self.phase is Phase.REDUCING:
             byte_count = min(report.reduced_bytes, self.settings.reduce_bytes_max)
             self._reducers.advanced(now_s, peer, byte_count, since_s=self._reduce_since_s)
@@ -364,6 +375,7 @@ class Leader:
                 return []
             return self._dispute(now_s, member, "takes back what it said it had counted")
         self._members.take_report(member, report)
+        self._stall.counted(now_s, self._needed().bit_count())
         effects: list[Effect] = []
         if report.leaving and peer != self.me and self.must_stay(peer):
             effects.append(Send(peer, self._heartbeat(stay=True)))
@@ -371,6 +383,17 @@ class Leader:
         complete = self.phase is Phase.DEALING and self._ready()
         news = due or complete or self._members.is_news(before, report)
         return effects + (self._review(now_s) if news else [])
+
+    def _take_complaint(self, now_s: float, trainer: PeerID, awaited: PeerID) -> list[Effect]:
+        """Evict the member that a stalled step waits for, if another replica can do its work."""
+        upheld = (
+            self.phase is Phase.DEALING
+            and awaited != self.me
+            and self.leases.held_by(trainer) & self._needed()
+            and self._members.is_replaceable(awaited)
+            and self._stall.upholds(now_s, trainer)
+        )
+        return self.distrust(now_s, awaited) if upheld else []
 
     def _dispute(self, now_s: float, member: Member, reason: str) -> list[Effect]:
         """Leave out what a member claims, and have it fenced."""
@@ -536,6 +559,7 @@ class Leader:
             # Somebody claims by now what another one had claimed.
             useless |= self._members.coverage.disputed
         if useless:
+            self._members.accuse(now_s, self._reducers.accused())
             return self._propose_view(gone, useless - gone, {}, set())
         return self._propose(self._step_record(now_s, gone))
 
@@ -609,12 +633,13 @@ class Leader:
     def _beat(self, now_s: float) -> list[Effect]:
         """Beat at the present pace, which slows down while nobody works; at once when it changes."""
         pace = self.settings.calm_pace if self.calm else 1
+        ungreeted, self._ungreeted = self._ungreeted, set()
         if pace != self._pace:
             self._pace = pace
             self._pulse.set_pace(now_s, pace)
             self._trainers.set_pace(now_s, pace)
         elif now_s < self._beat_at_s:
-            return []
+            return [Send(peer, self._heartbeat()) for peer in sorted(ungreeted) if pace > 1]
         # A little early, so that a tick that comes early does not cost a whole further one.
         self._beat_at_s = now_s + (pace - 0.5) * self.settings.heartbeat_s
         return self._heartbeats()

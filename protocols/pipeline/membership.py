@@ -30,6 +30,8 @@ _NEWCOMERS_MAX: Final = MEMBERS_MAX
 """Waiting for one record; the others ask again."""
 _DISTRUST_SILENCES: Final = 60
 """So long the others do without a member that computed something wrong; each time for twice as long."""
+_ACCUSED_STEPS: Final = 1000
+"""A rejected gradient is remembered for this long."""
 _FENCE_DOUBLINGS_MAX: Final = 2
 """What a member claims in vain is done by nobody until it is fenced: its trainer believes it (seed 51)."""
 
@@ -58,6 +60,7 @@ class Membership:
         self._fences = Patience(settings.silence_s, doublings_max=_FENCE_DOUBLINGS_MAX)
         self._distrust = Patience(_DISTRUST_SILENCES * settings.silence_s)
         self._found_false: set[PeerID] = set()
+        self._accused_at: dict[PeerID, int] = {}
 
     @cached_property
     def full(self) -> int:
@@ -184,6 +187,14 @@ class Membership:
         self._distrust.let_in(now_s, peer)
         self._found_false.add(peer)
 
+    def accuse(self, now_s: float, peers: Collection[PeerID]) -> None:
+        """Note whose gradients were rejected. Once may be an accident; the second time evicts."""
+        step = self._record.step
+        recent = {p: at for p, at in self._accused_at.items() if step - at < _ACCUSED_STEPS}
+        for peer in sorted(recent.keys() & peers):
+            self.distrust(now_s, peer)
+        self._accused_at = recent | dict.fromkeys(peers, step)
+
     def unresponsive(self, now_s: float) -> set[PeerID]:
         """Members to remove now: silent, back without their memory, or found to compute something wrong."""
         gone = {
@@ -193,15 +204,16 @@ class Membership:
         }
         if self.newcomers:
             gone |= {p for p in self.newcomers if p in self._view}
-        return gone | {p for p in self._found_false if self._must_go(now_s, p)}
+        for peer in sorted(self._found_false):
+            if not self._distrust.may_come(now_s, peer) and self.is_replaceable(peer, gone):
+                gone.add(peer)
+        return gone
 
-    def _must_go(self, now_s: float, peer: PeerID) -> bool:
-        """Tell whether a member is to go for what it has computed, and its stage's state does not go with it."""
+    def is_replaceable(self, peer: PeerID, gone: Collection[PeerID] = ()) -> bool:
+        """Tell whether a member's stage keeps its state without it and those that are `gone`."""
         member = self._view.find(peer)
-        if member is None or self._distrust.may_come(now_s, peer):
-            return False
-        replicas = self._staffing.staying(member.stage)
-        return any(status.synced for status in replicas if status.member.peer != peer)
+        replicas = self._staffing.staying(member.stage) if member is not None else ()
+        return any(s.synced and s.member.peer not in (peer, *gone) for s in replicas)
 
     def can_decide_without(self, peers: Collection[PeerID]) -> bool:
         return not peers or self._view.is_quorum([p for p in self._view if p not in peers])

@@ -163,7 +163,7 @@ class Reduce:
 
 @dataclass(frozen=True, slots=True)
 class Reduced:
-    """Member -> lead: I hold the reduced gradient of my stage."""
+    """Member -> lead: I hold the reduced gradient of my stage, or reject it (`rejections`)."""
 
     index: Natural
     ballot: Ballot
@@ -176,7 +176,7 @@ class Reduced:
 
 @dataclass(frozen=True, slots=True)
 class ReduceStuck:
-    """Member -> lead: I cannot finish reducing because of this peer."""
+    """Member -> lead: I cannot finish reducing, or a microbatch (`stalls`), because of this peer."""
 
     index: Natural
     ballot: Ballot

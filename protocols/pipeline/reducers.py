@@ -5,11 +5,19 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection
+from statistics import median_low
+from typing import Final
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import Reduced
 from murmura.protocols.pipeline.progress import RATE_MIN
+from murmura.protocols.pipeline.rejections import is_rejection, outvoted
 from murmura.protocols.pipeline.view import StageCommit, View
+
+_NORM_RATIO_MAX: Final = 100.0
+"""A norm that no second replica confirms is capped at this multiple of the other stages' median, or of 1."""
+_SQUARED_NORM_MAX: Final = 1e100
+"""Above any gradient that a stage counts, and small enough to add up."""
 
 
 class Reducers:
@@ -66,11 +74,26 @@ class Reducers:
     def commits(self) -> tuple[StageCommit, ...]:
         """Return what the record of the step says of each stage, once somebody is done everywhere."""
         found = []
+        squares = [min(self.at(s)[0].squared_norm, _SQUARED_NORM_MAX) for s in range(self._stages)]
         for stage in range(self._stages):
             held = self.at(stage)
             state_hash = next((reduced.state_hash for reduced in held if reduced.state_hash), b"")
-            found.append(StageCommit(held[0].gradient_hash, held[0].squared_norm, state_hash))
+            square, others = squares[stage], squares[:stage] + squares[stage + 1 :]
+            if (
+                len(held) == 1 and others
+            ):  # clipping by a huge norm would erase the other stages' step
+                square = min(square, _NORM_RATIO_MAX**2 * max(1.0, median_low(others)))
+            found.append(StageCommit(held[0].gradient_hash, square, state_hash))
         return tuple(found)
+
+    def accused(self) -> set[PeerID]:
+        """Return the members whose gradient or sum enough replicas have rejected."""
+        hashes = {peer: reduced.gradient_hash for peer, reduced in self.done.items()}
+        found: set[PeerID] = set()
+        for stage in {m.stage for m in self._view.members if is_rejection(hashes.get(m.peer, b""))}:
+            replicas = self._view.replicas(stage)
+            found |= outvoted({m.peer: hashes.get(m.peer, b"") for m in replicas}, self._me)
+        return found
 
     def in_disagreement(self) -> set[PeerID]:
         """Members of stages whose replicas report different bytes, damaged on the way: all of them start the step again."""
@@ -102,4 +125,8 @@ class Reducers:
 def _alike(one: Reduced, other: Reduced) -> bool:
     """Tell whether two replicas hold the same; they may add up the norm of the same bytes in different orders."""
     same_norm = math.isclose(one.squared_norm, other.squared_norm, rel_tol=1e-6)
-    return one.gradient_hash == other.gradient_hash and same_norm
+    return (
+        one.gradient_hash == other.gradient_hash
+        and same_norm
+        and not is_rejection(one.gradient_hash)
+    )

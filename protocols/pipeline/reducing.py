@@ -10,6 +10,7 @@ from __future__ import annotations
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import ReduceFailed, ReduceFinished, StartReduce
 from murmura.protocols.pipeline.messages import Reduce, Reduced
+from murmura.protocols.pipeline.rejections import is_rejection
 from murmura.protocols.pipeline.tally import Tally
 from murmura.protocols.pipeline.view import Ballot, View
 
@@ -57,13 +58,16 @@ class Reducing:
         self._asked = message
         group = tuple([replica.peer for replica in view.replicas(stage)])
         contributors = tuple([peer for peer in group if assigned.get(peer)])
-        return StartReduce(message.index, message.ballot, message.step, group, contributors)
+        return StartReduce(
+            message.index, message.ballot, message.step, group, contributors, assigned
+        )
 
     def finished(self, event: ReduceFinished) -> Reduced | None:
         """Take the result of the reduction that was asked for last; None for any other."""
         if not self._is_about(event.index, event.ballot):
             return None
-        self._hashes.add(event.gradient_hash)
+        if not is_rejection(event.gradient_hash):
+            self._hashes.add(event.gradient_hash)
         self._finished = Reduced(
             event.index,
             event.ballot,

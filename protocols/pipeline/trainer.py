@@ -20,8 +20,9 @@ from murmura.protocols.links import IsRelayed
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.leases import first_generation
-from murmura.protocols.pipeline.messages import Evaluated, Lease, WorkWanted
+from murmura.protocols.pipeline.messages import Evaluated, Lease, ReduceStuck, WorkWanted
 from murmura.protocols.pipeline.route import Backoff, CountedAt, Hop, Route, Unsettled
+from murmura.protocols.pipeline.stalls import STALL_ROUND, Waits
 from murmura.protocols.pipeline.tally import Settled
 from murmura.protocols.pipeline.trainer_calls import Call, Claim
 from murmura.protocols.pipeline.trainer_events import (
@@ -41,7 +42,15 @@ from murmura.protocols.pipeline.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
-from murmura.protocols.pipeline.view import Record, View, ids_of, mask_of, pack_ids, unpack_ids
+from murmura.protocols.pipeline.view import (
+    Ballot,
+    Record,
+    View,
+    ids_of,
+    mask_of,
+    pack_ids,
+    unpack_ids,
+)
 from murmura.protocols.pipeline.window import Window
 from murmura.protocols.pipeline.wiring import Wiring, neighbours
 
@@ -88,6 +97,9 @@ class Trainer:
         ]
         self._wired_at = [-1] * settings.stages
         self._floor_s = floor_s
+        self._waits = Waits(ceiling_s)
+        self._unreported: set[PeerID] = set()
+        """Members that told us of counts which the leader lacked when it last dealt work again."""
         self._want_at_s = -math.inf
 
     def handle(self, event: TrainerEvent) -> list[TrainerEffect]:
@@ -143,8 +155,21 @@ class Trainer:
         if now_s >= self._want_at_s and not self._is_silent():
             pace = self.settings.calm_pace if self._nothing_to_do() else 1
             self._want_at_s = now_s + pace * self.settings.heartbeat_s
-            effects += self._want_work(now_s, repeat=True)
+            effects += self._want_work(now_s, repeat=True) + self._complain(now_s)
         return effects
+
+    def _complain(self, now_s: float) -> list[TrainerEffect]:
+        """Tell the leader which member has kept us waiting for longer than a deadline."""
+        awaited = {call.peer for call in self._calls.values()}
+        awaited.update(*(claim.waiting for claim in self._claims))
+        for route in self.routes.values():
+            awaited.update(fate.peer for fate in route.unsettled.values())
+            awaited.update(min(peers) for peers in route.doubtful.values() if peers)
+        peer = self._waits.overdue(now_s, awaited or self._unreported)
+        if peer is None or self.lead is None or self._record is None:
+            return []
+        ballot = Ballot(STALL_ROUND, self.lead)
+        return [Send(self.lead, ReduceStuck(self._record.index + 1, ballot, peer))]
 
     def _is_silent(self) -> bool:
         """We hold nothing and want nothing: there is nothing to tell the leader."""
@@ -182,6 +207,8 @@ class Trainer:
             self._forget_call(number)
         self._claims.clear()
         self.routes.clear()
+        self._unreported.clear()
+        self._waits.clear()
         self.step = step
         return [*effects, ReleaseTensors(None)]
 
@@ -194,6 +221,8 @@ class Trainer:
                     del route.counted[stage]  # lost with its member: nobody else has it
                 elif place.index < member.since:
                     self._doubt(route, stage)
+                    if self._is_repeated(stage):  # our tensors may be the cause
+                        route.inputs, route.gradients = {0}, set()
             for stage, peers in route.doubtful.items():
                 peers.intersection_update(m.peer for m in self._view.replicas(stage))
             for stage, fate in list(route.unsettled.items()):
@@ -219,6 +248,12 @@ class Trainer:
                 effects.append(CancelCall(number))
                 self._forget_call(number)
         return effects
+
+    def _is_repeated(self, stage: int) -> bool:
+        """Tell whether the newest record has fenced all replicas of a stage, as it does when they disagree."""
+        assert self._record is not None
+        fenced = self._view.newcomers(stage, self._record.index)
+        return 1 < len(fenced) == len(self._view.replicas(stage))
 
     def _doubt(self, route: Route, stage: int) -> None:
         """What we thought was counted is not, though the member is there. The first time it is done again. Should it be so again,
@@ -260,6 +295,7 @@ class Trainer:
 
     def _claim(self, lease: Lease, grant: Grant, ids: int, before: dict[int, Route]) -> Claim:
         """Have the members asked, at the stages at which the leader knows of nobody who has counted."""
+        self._unreported.clear()
         counted: dict[tuple[int, int], CountedAt] = {}
         for tally in lease.counted:
             member = self._view.find(tally.peer)
@@ -555,6 +591,8 @@ class Trainer:
         claim.retry.reset()
         if member is not None and event.index >= member.since:
             for index in ids_of(event.counted & claim.ids):
+                if (index, member.stage) not in claim.counted:
+                    self._unreported.add(call.peer)
                 claim.counted[index, member.stage] = CountedAt(call.peer, event.index)
         return self._advance_all(event.now_s)
 

@@ -11,6 +11,7 @@ from torch import Tensor
 from murmura.protocols.pipeline.events import Event, ReduceFailed, ReduceFinished, StartReduce
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.pipeline.gradient_check import GradientCheck
 from murmura.swarm.pipeline.reduction import ReducedGradient, Reduction, ReductionFailedError
 from murmura.swarm.pipeline.stage_state import StageState
 
@@ -32,11 +33,13 @@ class Committing:
         compute: ComputeThread,
         *,
         feed: Callable[[Event], None],
+        check: GradientCheck | None = None,
     ) -> None:
         self._reduction = reduction
         self._state = state
         self._compute = compute
         self._feed = feed
+        self._check = check
         self._scope: trio.CancelScope | None = None
         self._reduced: dict[bytes, ReducedGradient] = {}
         """By hash, of the next record only: what a record that is learned may name."""
@@ -73,15 +76,27 @@ class Committing:
             gradient = await self._compute.run_own(gradient.cpu)
         return gradient, host.loss_sum()
 
+    async def _checked(self, asked: StartReduce, gradient: Tensor) -> ReducedGradient | bytes:
+        """Return the reduced gradient, or the hash that rejects it. Raises ReductionFailedError."""
+        if self._check is None:
+            return await self._reduction.reduce(asked, gradient)
+        result = await self._check.reduce(asked, gradient, self._state.complete)
+        return result if isinstance(result, ReducedGradient) else result.as_hash(self._check.me)
+
     async def _reduce(self, asked: StartReduce, scope: trio.CancelScope) -> None:
         with scope:
             gradient, loss_sum = await self._contribution(asked)
             try:
-                reduced = await self._reduction.reduce(asked, gradient)
+                reduced = await self._checked(asked, gradient)
             except ReductionFailedError as failure:
                 log.warning("reduction failed: step=%d reason=%s", asked.step, failure)
                 now_s = trio.current_time()
                 self._feed(ReduceFailed(now_s, asked.index, asked.ballot, failure.peer))
+                return
+            if isinstance(reduced, bytes):
+                await trio.lowlevel.checkpoint_if_cancelled()
+                now_s = trio.current_time()
+                self._feed(ReduceFinished(now_s, asked.index, asked.ballot, reduced, 0.0, 0.0))
                 return
             reduced = await self._state.stored(reduced)
             state_hash = await self._state.offered_root(asked.step - 1)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -169,6 +170,30 @@ class HostedStage(HostedModule):
         losses = self._losses(x.to(self.device), targets)
         require_finite(losses)
         return tuple(losses.tolist())
+
+    def visit_gradient(
+        self, x: Tensor, other: Tensor, visit: Callable[[Tensor, int], None]
+    ) -> None:
+        """Compute the parameters' gradient without counting it or holding all of it. Raises NonFiniteError.
+
+        Args:
+          other: the targets at the last stage, else the gradient of the output.
+          visit: gets each parameter's flat gradient and its position in the vector.
+        """
+
+        def take(start: int, weight: Tensor) -> None:
+            gradient, weight.grad = weight.grad, None
+            assert gradient is not None
+            visit(gradient.reshape(-1), start)
+
+        x = self._as_leaf(x)
+        y = self._losses(x, other) if self.is_last else self._activations(x)
+        grad_y = torch.ones_like(y) if self.is_last else other.to(self.device)
+        with ExitStack() as hooks:
+            for piece, weight in zip(self.layout.pieces, self.weights, strict=True):
+                hook = partial(take, piece.start)
+                hooks.enter_context(weight.register_post_accumulate_grad_hook(hook))  # type: ignore[no-untyped-call]
+            torch.autograd.backward(y, grad_y, inputs=self.weights)
 
     def _in_parts(self, compute: Callable[..., Tensor], *inputs: Tensor) -> Tensor:
         """Each part is recomputed for the one backward pass, so counting stays all or nothing."""

@@ -98,6 +98,7 @@ from murmura.swarm.pipeline.best import BEST_PREFIX
 from murmura.swarm.pipeline.committing import Committing
 from murmura.swarm.pipeline.doubts import Doubts
 from murmura.swarm.pipeline.farewell import Farewell
+from murmura.swarm.pipeline.gradient_check import GradientCheck
 from murmura.swarm.pipeline.handing import Handing, room_for_parcels
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.hosted_stage import HostedStage
@@ -281,7 +282,6 @@ class PipelinePeer:
             is_stalled=lambda: compute.activity.stalled_seconds() > run.deadlines.ceiling_s,
             reduced_bytes=lambda: self.reduction.progress_bytes,
         )
-        self._committing = Committing(self.reduction, self.state, compute, feed=self.feed)
         self.trainer = Trainer(
             self.settings,
             random.Random(rng.getrandbits(64)),
@@ -307,6 +307,13 @@ class PipelinePeer:
             view=lambda: self.ledger.view,
             ask_again=self.shell.ask_again,
             found_false=self._found_false,
+        )
+        self.check = GradientCheck(
+            me, self.reduction, self.shell, compute, random.Random(rng.getrandbits(64)),
+            view=lambda: self.ledger.view,
+        )  # fmt: skip
+        self._committing = Committing(
+            self.reduction, self.state, compute, feed=self.feed, check=self.check
         )
 
     @property

@@ -17,7 +17,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import torch
 import trio
@@ -46,6 +46,8 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.tensors.wire import bytes_of, spec_of, tensor_untrusted, to_wire
 
 T = TypeVar("T")
+OnContribution: TypeAlias = Callable[[PeerID, Tensor, int], None]
+"""Called on the codec thread with a peer, a chunk of its gradient, and the chunk's position."""
 
 REDUCE_SERVICE: Final = "reduce"
 CHUNK_SERVICE: Final = "reduce-chunk"
@@ -152,7 +154,9 @@ class Reduction:
         self.progress_bytes = 0
         self._wake()
 
-    async def reduce(self, asked: StartReduce, gradient: Tensor) -> ReducedGradient:
+    async def reduce(
+        self, asked: StartReduce, gradient: Tensor, note: OnContribution = lambda *_: None
+    ) -> ReducedGradient:
         """Exchange with the group until we hold the whole mean gradient.
 
         Args:
@@ -169,7 +173,7 @@ class Reduction:
         exchange.ready = own.numel() if is_sum else 0
         self._wake()
         if not is_sum:
-            await _windowed(partial(self._sum_chunk, exchange, mine), exchange.chunks(mine))
+            await _windowed(partial(self._sum_chunk, exchange, mine, note), exchange.chunks(mine))
         mean = gradient.new_empty(gradient.shape)
 
         async def pull_chunk(part: int, chunk: slice) -> None:
@@ -187,16 +191,23 @@ class Reduction:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def _sum_chunk(self, exchange: _Exchange, mine: int, chunk: slice) -> None:
+    async def _sum_chunk(
+        self, exchange: _Exchange, mine: int, note: OnContribution, chunk: slice
+    ) -> None:
         contributors = exchange.asked.contributors
         contributions = {self._me: exchange.gradient[exchange.parts[mine]][chunk]}
 
         async def pull(peer: PeerID) -> None:
             contributions[peer] = await self._pull(exchange, peer, mine, chunk, summed=False)
 
-        await _together(pull, [peer for peer in contributors if peer != self._me])
-        ordered = [contributions[peer] for peer in contributors]
-        await self._codec.run_own(lambda: exchange.summed[chunk].copy_(reduce_part(ordered)))
+        def add() -> None:
+            exchange.summed[chunk].copy_(reduce_part([contributions[p] for p in contributors]))
+            for peer in others:
+                note(peer, contributions[peer], exchange.parts[mine].start + chunk.start)
+
+        others = [peer for peer in contributors if peer != self._me]
+        await _together(pull, others)
+        await self._codec.run_own(add)
         exchange.note_summed(chunk)
         self._wake()
 

@@ -4,13 +4,14 @@ A machine that computes wrongly, because its owner or its memory wants it so, sp
 alone can do without a member, has some of its own microbatches looked at, one in a hundred of all. Replicas hold the same state to the last
 bit, and what different machines make of it differs by little.
 
-Not seen here: a member that answers rightly and puts something else into its stage's gradient.
+This covers activations and their gradients. `gradient_check` covers the gradients of the parameters.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import logging
+import math
 import random
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -49,6 +50,10 @@ _ASKED_MAX: Final = 3
 _DEADLINE_S: Final = 30.0
 _FAR: Final = 0.2
 """Of the length of a vector. Machines that compute in bfloat16 are within a twentieth."""
+_FAR_TOKENS_MAX: Final = 0.02
+"""The share of tokens that may be far off: rounding can send a token to another expert."""
+_SMALL_TOKEN: Final = 0.25
+"""Of the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
 
 AskAgain: TypeAlias = Callable[[AskStage, Sequence[WireTensor]], Awaitable[Parcel]]
 
@@ -99,7 +104,7 @@ class SecondOpinion:
         self._found_false = found_false
         self._drawn: dict[int, bool] = {}
         """Microbatch of the step -> whether it is looked at."""
-        self._step = 0
+        self._attempt: tuple[int, View] | None = None
         self._strikes: Counter[PeerID] = Counter()
         self._calm = 0
         self._to_do: trio.MemorySendChannel[Answered]
@@ -107,8 +112,9 @@ class SecondOpinion:
 
     def looks_at(self, step: int, microbatch: int) -> bool:
         """Tell whether the tensors of a microbatch have to come by here. Nobody else can foresee it."""
-        if step != self._step:
-            self._step, self._drawn = step, {}
+        attempt = step, self._view()  # a step that is repeated gets new draws
+        if attempt != self._attempt:
+            self._attempt, self._drawn = attempt, {}
         if microbatch not in self._drawn:
             # Where each stage has one member there is nobody to ask.
             useful = self._leads() and len(self._view()) > self._stages
@@ -203,4 +209,9 @@ def _are_alike(one: Tensor | None, other: Tensor | None) -> bool:
     if one is None or other is None:
         return False
     longest = max(float(one.norm()), float(other.norm()))
-    return float((one - other).norm()) <= _FAR * longest
+    if not float((one - other).norm()) <= _FAR * longest < math.inf:
+        return False
+    # The first token of a pretrained model can outweigh all others together.
+    norms = one.norm(dim=-1).maximum(other.norm(dim=-1))
+    far = (one - other).norm(dim=-1) > _FAR * norms.clamp(min=_SMALL_TOKEN * norms.mean())
+    return int(far.sum()) <= _FAR_TOKENS_MAX * far.numel()

@@ -70,6 +70,8 @@ log = logging.getLogger(__name__)
 
 Job: TypeAlias = Callable[[], Awaitable[None]]
 
+_NORM_SLACK: Final = 1.001
+"""Replicas may round the norm of the same gradient differently."""
 _JOBS_MAX: Final = 1024
 """One per decided record at most, and the ledger does not run that far ahead of a stage that is stuck."""
 
@@ -351,6 +353,9 @@ class StageState:
             [stage.squared_norm for stage in record.stages],
             clip_norm=self._run_spec.optimizer.clip_norm,
         )
+        stated = record.stages[host.stage.stage].squared_norm
+        if self._run_spec.optimizer.clip_norm and reduced.squared_norm > _NORM_SLACK * stated:
+            scale *= math.sqrt(stated / reduced.squared_norm)  # the leader has capped the norm
 
         def apply() -> None:
             self._hooks.before_step(host.stage, record)

@@ -273,6 +273,14 @@ class TrainerShell:
         answer = await self._work(ask.peer, call, tuple(sent), ask.deadline_s)
         return tuple(answer.tensors)
 
+    async def compute(self, peer: PeerID, call: WorkCall, sent: Parcel) -> tuple[WorkReply, Parcel]:
+        """Make a call that belongs to no lease. Raises Refusal and CALL_FAILURES."""
+        answer = await self._work(peer, call, sent, self.run.deadlines.ceiling_s)
+        with self._caller.guard.blaming(peer):
+            reply = call_untrusted(WorkReply, answer.message)
+            self._check_untrusted(call, reply, answer.tensors, left=False)
+        return reply, tuple(answer.tensors)
+
     async def validation_loss(self, step: int, route: Sequence[PeerID]) -> float:
         """Evaluate the parameters after `step` on one member per stage. Raises Refusal and CALL_FAILURES."""
         assert self.dataset is not None
@@ -289,11 +297,7 @@ class TrainerShell:
                     microbatch=pipeline.microbatches + index, count=False, generation=0, attempt=0,
                     length=batch.spec.shape[1] if self.run.has_examples else 0,
                 )  # fmt: skip
-                answer = await self._work(peer, call, sent, self.run.deadlines.ceiling_s)
-                with self._caller.guard.blaming(peer):
-                    reply = call_untrusted(WorkReply, answer.message)
-                    self._check_untrusted(call, reply, answer.tensors, left=False)
-                sent = tuple(answer.tensors)
+                reply, sent = await self.compute(peer, call, sent)
             total += reply.loss or 0.0
         return total / pipeline.evaluation_microbatches
 

@@ -84,6 +84,22 @@ def test_the_odd_one_is_found(
     assert find_false(answers, asked=asked) == found
 
 
+def test_a_dominant_first_token_does_not_hide_the_others() -> None:
+    true = TRUE.clone()
+    true[:, 0] *= 40
+    zeroed = true.clone()
+    zeroed[:, 1:] = 0
+    assert (true - zeroed).norm() < 0.2 * true.norm()
+    assert find_false({A: zeroed, B: true, C: true.bfloat16().double()}, asked=A) == [A]
+
+
+def test_noise_in_tokens_near_zero_is_tolerated() -> None:
+    one, other = TRUE.clone(), TRUE.clone()
+    one[:, 8:] *= 1e-3
+    other[:, 8:] *= -1e-3
+    assert find_false({A: other, B: one, C: one}, asked=A) == []
+
+
 def test_once_is_an_accident() -> None:
     assert find_false({A: -TRUE, B: TRUE, C: TRUE}, asked=A, looks=1) == []
 
