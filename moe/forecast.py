@@ -8,7 +8,7 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models.footprint import Activations, whole
+from murmura.swarm.models.footprint import Activations, Savings, buffer_bytes, whole
 
 _VOCABULARY: Final = 256
 _DEVICE_VECTORS: Final = 2
@@ -40,6 +40,12 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
             device_bytes=(_DEVICE_VECTORS + moments) * vector,
             host_bytes=(vectors - _DEVICE_VECTORS) * vector,
             activation_bytes_max=layers * per_layer,
+            # The trunk computes a whole batch at once.
+            trainer_bytes=(_TRUNK_VECTORS + moments) * trunk * size
+            + buffer_bytes(model)
+            + Activations.of(model, whole(model)).size(
+                run.training.batch * model.context, Savings()
+            ),
         )
 
     return (

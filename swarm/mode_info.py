@@ -58,6 +58,8 @@ class Forecast:
     activation_bytes_min: int = 0
     activation_bytes_max: int = 0
     """A node uses more than the minimum only if it has the memory."""
+    trainer_bytes: int = 0
+    """What a node needs in order to train at all, whichever part it hosts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,7 +12,9 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.container import memory_limit_bytes
 from murmura.node.host.gpu_memory import gpu_memory_bytes
 from murmura.node.modes import info_of
+from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.model import InstalledModelSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.mode_info import Forecast
@@ -122,9 +124,10 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, room_bytes: int | None = No
       room_bytes: of the host; None takes all memory that this node may ever have.
     """
     parts = _candidates(spec, config)
-    if not parts:
-        return "nothing to forecast"
     machine = _machine(config, room_bytes)
+    if not parts:
+        _check_batch(spec, config, machine)
+        return "nothing to forecast"
     part = min(parts, key=lambda part: (not _fits(spec, part, machine), _least_bytes(part)))
     if not _fits(spec, part, machine):
         raise ConfigError(
@@ -133,7 +136,22 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, room_bytes: int | None = No
             f" program, a node {describe_need(spec, part, machine)}",
             _advice(spec, part, machine),
         )
+    _check_batch(spec, config, machine)
     return f"{part.name} {describe_need(spec, part, machine)}"
+
+
+def _check_batch(spec: RunSpec, config: NodeConfig, machine: Machine) -> None:
+    """Raise ConfigError if this node is to train and cannot hold a step's data."""
+    need = max((part.trainer_bytes for part in forecasts(spec)), default=0)
+    if isinstance(model := spec.model, InstalledModelSpec):  # at least one layer's output
+        need = spec.training.batch * model.context * model.width * DTYPE_BYTES[model.dtype]
+    room = max(_SMALL_BYTES, machine.host_bytes - program_bytes(spec), machine.gpu_bytes)
+    if config.train and need > room:
+        raise ConfigError(
+            f"a step of run {spec.name} with training.batch = {spec.training.batch:,} takes"
+            f" {_text_of(need)} on a node that trains (available: {machine})",
+            "create a run with a smaller batch or context, or join with `murmura run --no-train`",
+        )
 
 
 def _advice(spec: RunSpec, part: Forecast, machine: Machine) -> str:

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal, TypeAlias
 
+from murmura.protocols.pipeline.view import MICROBATCHES_MAX
 from murmura.protocols.run.data import TextSpec
 from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec
@@ -88,6 +89,11 @@ class PipelineSpec:
             raise SchemaError(
                 "training.batch",
                 f"must be a multiple of pipeline.microbatches ({self.microbatches}), up to 4096 times",
+            )
+        evaluated = run.training.evaluation_samples // sequences
+        if run.training.evaluate_every and evaluated > MICROBATCHES_MAX:
+            raise SchemaError(
+                "training.evaluation_samples", f"must fit in {MICROBATCHES_MAX:,} microbatches"
             )
         if run.training.evaluation_samples % sequences:
             raise SchemaError(

@@ -15,6 +15,7 @@ from murmura.swarm.data.text import END_OF_FILE
 from murmura.swarm.datasets.example import Example, Passage
 from murmura.swarm.huggingface.folder import end_of_text
 from murmura.swarm.huggingface.tokenizer import start_tokens
+from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
 
 
 class Encoder(Protocol):
@@ -51,7 +52,7 @@ class TokenEncoder:
 
     def __init__(self, model: HuggingFaceSpec, tokenizer: Any, chat: ChatFormat | None) -> None:
         self.start = start_tokens(tokenizer)
-        self._backend = tokenizer.backend_tokenizer
+        self._backend = TokenizerProcess(tokenizer.backend_tokenizer)
         self._vocabulary = model.vocabulary
         self._chat = chat
         end = tokenizer.eos_token_id
@@ -59,7 +60,7 @@ class TokenEncoder:
 
     def encode(self, example: Example) -> Sequence[array[int]]:
         if isinstance(example, Passage):
-            tokens = self._backend.encode(example.text, add_special_tokens=False).ids
+            tokens = self._backend.encode([example.text])[0].ids
             if not example.continues and self._end is not None:
                 tokens.append(self._end)
             self._check([*self.start, *tokens])
@@ -70,7 +71,7 @@ class TokenEncoder:
 
     def _masked(self, rendered: Rendered) -> array[int]:
         """Tokenize the text as a whole, and learn the tokens that overlap a learned span."""
-        encoding = self._backend.encode(rendered.text, add_special_tokens=False)
+        (encoding,) = self._backend.encode([rendered.text], offsets=True)
         self._check(encoding.ids)
         spans, tokens, position = list(reversed(rendered.learned)), array("i"), 0
         for token, (start, end) in zip(encoding.ids, encoding.offsets, strict=True):

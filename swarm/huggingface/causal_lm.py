@@ -15,6 +15,7 @@ from murmura.swarm.huggingface.config import config_error, open_config
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import weight_files
+from murmura.swarm.huggingface.limits import check_buffers, limited_modules
 from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.recomputation import recomputing
@@ -152,8 +153,15 @@ def untie(network: Any) -> None:
 @offline()
 def count_parameters(config: PreTrainedConfig) -> int:
     """Count a model's numbers without taking memory for them. Shared matrices count once."""
-    with torch.device("meta"):
-        return sum(parameter.numel() for parameter in bare(config).parameters())
+    return sum(parameter.numel() for parameter in outline(config).parameters())
+
+
+def outline(config: PreTrainedConfig) -> nn.Module:
+    """Build a model on the meta device. Raises DataError if it is beyond the limits for configs."""
+    with torch.device("meta"), limited_modules():
+        network = bare(config)
+    check_buffers(network)
+    return network
 
 
 @offline()

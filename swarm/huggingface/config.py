@@ -9,6 +9,7 @@ from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.allowlist import allowed_config, is_tagged_float
 from murmura.swarm.huggingface.folder import CONFIG, read_json
+from murmura.swarm.huggingface.limits import check_integers
 from murmura.swarm.huggingface.offline import offline
 
 if TYPE_CHECKING:
@@ -33,7 +34,9 @@ def read_config(folder: Path) -> dict[str, Any]:
             " causal language model"
         )
     try:
-        return allowed_config(data, CONFIG_MAPPING[kind])
+        allowed = allowed_config(data, CONFIG_MAPPING[kind])
+        check_integers(allowed)
+        return allowed
     except (AttributeError, KeyError, RecursionError, TypeError, ValueError) as error:
         raise config_error(error, data, folder) from error
 

@@ -12,11 +12,12 @@ from murmura.protocols.run.files import digest_of
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
-from murmura.swarm.huggingface.causal_lm import CausalLm
+from murmura.swarm.huggingface.causal_lm import CausalLm, outline
 from murmura.swarm.huggingface.config import check_spec, counts_of, open_config
 from murmura.swarm.huggingface.cutting import cut_network
 from murmura.swarm.huggingface.folder import check_files, files_in, has_weights
 from murmura.swarm.huggingface.hub import name_of
+from murmura.swarm.huggingface.limits import check_sequence
 from murmura.swarm.huggingface.network import bare, count_parameters
 from murmura.swarm.huggingface.tokens import run_tokens
 from murmura.swarm.models.cut import Cut
@@ -73,6 +74,7 @@ def _adapters_for(config: PreTrainedConfig, rank: int) -> LoraSpec:
 
 def stage_outline(spec: HuggingFaceSpec, cut: Cut) -> CausalLm:
     """Build a pipeline stage on the meta device, without reading weights. Raises DataError."""
+    check_config(spec, Path(spec.folder))
     with torch.device("meta"):
         network = bare(open_config(Path(spec.folder), tied=spec.tied))
         stage = CausalLm(network) if cut.is_first and cut.is_last else cut_network(network, cut)
@@ -102,12 +104,18 @@ def check_model(spec: HuggingFaceSpec) -> Path:
         )
     folder = Path(spec.folder).expanduser()
     check_files(folder, spec.sha256, spec.files)
+    check_config(spec, folder)
+    return folder
+
+
+def check_config(spec: HuggingFaceSpec, folder: Path) -> None:
+    """Check an untrusted config against the run and the limits, before memory is taken. Raises DataError."""
     config = open_config(folder, tied=spec.tied)
     check_spec(config, spec)
-    # Before memory is taken: a config may be somebody else's.
-    if (found := count_parameters(config)) != spec.parameters:
+    network = outline(config)
+    if (found := sum(parameter.numel() for parameter in network.parameters())) != spec.parameters:
         raise DataError(
             f"the run says that its model has {spec.parameters:,} parameters; its config gives {found:,} with the"
             " transformers that is installed here"
         )
-    return folder
+    check_sequence(network, spec.context)

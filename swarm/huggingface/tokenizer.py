@@ -18,6 +18,7 @@ from murmura.swarm.huggingface.config import read_config
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import CONFIG, TOKENIZER, read_json
 from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
 
 _FILTERED: Final = ("tokenizer_config.json", "special_tokens_map.json")
 _LINKED: Final = (TOKENIZER, "chat_template.jinja")
@@ -29,6 +30,7 @@ def load_tokenizer(folder: Path) -> Any:
     """Return the folder's `AutoTokenizer`. Its chat template is read, not executed. Raises DataError."""
     from transformers import AutoTokenizer
 
+    check_tokenizer(folder / TOKENIZER)
     with tempfile.TemporaryDirectory(prefix="murmura-tokenizer-") as filtered, quietly():
         _copy_allowed(folder, Path(filtered))
         try:

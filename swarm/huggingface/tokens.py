@@ -13,6 +13,7 @@ import re
 import tempfile
 from array import array
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeAlias, cast
@@ -23,6 +24,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.text import END_OF_FILE, read_run_text
 from murmura.swarm.huggingface.extra import needs_extra
 from murmura.swarm.huggingface.folder import TOKENIZER, end_of_text
+from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
+from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
 from murmura.swarm.state.files import replacing, write_all
 
 if TYPE_CHECKING:
@@ -42,6 +45,7 @@ def open_tokenizer(folder: Path) -> Tokenizer:
     """Return a folder's tokenizer, which is data and no code. Raises DataError."""
     with needs_extra():
         from tokenizers import Tokenizer
+    check_tokenizer(folder / TOKENIZER)
     try:
         tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
     except Exception as error:  # the library raises nothing narrower
@@ -67,7 +71,7 @@ def run_tokens(
       path: where the volunteer keeps the text, if not where the run says.
       kept_in: a folder that keeps the tokens for the next time.
     """
-    tokenizer, end = open_tokenizer(model), end_of_text(model)
+    tokenizer, end = TokenizerProcess(open_tokenizer(model)), end_of_text(model)
     cut = _blocks
     if isinstance(spec, ChatsSpec):
         cut, end = _blocks_of_chats, None  # an answer has its own end
@@ -77,7 +81,7 @@ def run_tokens(
     try:
         if kept is not None and kept.exists():
             return _mapped(kept)
-        with tempfile.TemporaryFile(dir=kept_in) as text:
+        with closing(tokenizer), tempfile.TemporaryFile(dir=kept_in) as text:
             read_run_text(spec, path=path, memory_max_bytes=memory_max_bytes, into=text)
             text.flush()
             with mmap.mmap(text.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
@@ -97,10 +101,14 @@ def run_tokens(
 
 
 def _write(
-    file: BinaryIO, blocks: Iterator[Block], tokenizer: Tokenizer, end: int | None, vocabulary: int
+    file: BinaryIO,
+    blocks: Iterator[Block],
+    tokenizer: TokenizerProcess,
+    end: int | None,
+    vocabulary: int,
 ) -> None:
     while batch := list(islice(blocks, _BLOCKS_AT_ONCE)):
-        encoded = tokenizer.encode_batch([block.text for block in batch], add_special_tokens=False)
+        encoded = tokenizer.encode([block.text for block in batch])
         tokens = array("i")
         largest = 0
         for found, block in zip(encoded, batch, strict=True):

@@ -15,7 +15,7 @@ import math
 import random
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
@@ -23,6 +23,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
+from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import (
     DigitsSpec,
     HuggingFaceSpec,
@@ -31,7 +32,7 @@ from murmura.protocols.run import (
     RunSpec,
     TextSpec,
 )
-from murmura.protocols.run.model import LayeredModelSpec
+from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.chat.render import UnsupportedError
 from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
@@ -43,12 +44,13 @@ from murmura.swarm.data.images import read_images
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
 from murmura.swarm.data.sequences import Sampler, TokenBatch
-from murmura.swarm.hosting.device import device_of
+from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
 from murmura.swarm.learner.preview import preview
 from murmura.swarm.learner.sample import Sample
 from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.classifier_sizes import classifier_sizes
 from murmura.swarm.models.footprint import microbatch_tokens
 from murmura.swarm.models.registry import build_stage, build_whole
 
@@ -178,6 +180,16 @@ class ClassificationTask:
         return self._split
 
     def build(self, seed: int) -> nn.Module:
+        if isinstance(model := self._run.model, MlpSpec | ConvnetSpec):
+            parameters, per_sample = classifier_sizes(model, *astuple(self._shape))
+            size = DTYPE_BYTES[model.dtype] * (
+                4 * parameters + self._run.training.batch * per_sample
+            )
+            if size > free_bytes("cpu"):
+                raise DataError(
+                    f"this model and training.batch need {size >> 20:,} MB on the run's images, more"
+                    " than is free here"
+                )
         return build_whole(self._run.model, self._shape, seed)
 
     def batches(self, part: int, *, salt: bytes) -> Batches:

@@ -17,6 +17,7 @@ from murmura.protocols.run import (
     OptimizerSpec,
     SgdSpec,
 )
+from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.models.cut import Cut
 
 Transformer: TypeAlias = ByteTransformerSpec | HuggingFaceSpec
@@ -25,6 +26,7 @@ LOSS_CHUNK_LOGITS: Final = 1 << 22
 _LOGIT_COPIES: Final = 3
 """Log probabilities, their gradient and that of the logits exist at the same time."""
 _COPIED_BYTES_MAX: Final = 256 << 20
+_SAMPLE_BYTES: Final = 64
 _BYTE_VOCABULARY: Final = 256
 _FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
@@ -74,6 +76,19 @@ def temporary_bytes(model: Transformer, cut: Cut) -> int:
     if frozen_bytes(model, cut) or not (cut.is_first or cut.is_last):
         return 0
     return 3 * _vocabulary(model) * model.width * DTYPE_BYTES[model.dtype]
+
+
+def batch_bytes(model: LayeredModelSpec, sequences: int) -> int:
+    """Return the size of a batch's inputs and targets, with the copies made while it is drawn."""
+    token_bytes = DTYPE_BYTES[getattr(model, "TOKENS", "uint8")]
+    return sequences * (4 * token_bytes * model.context + _SAMPLE_BYTES)
+
+
+def buffer_bytes(model: Transformer) -> int:
+    """Return the size of the built-in model's rotary tables while they are computed in float64."""
+    if isinstance(model, HuggingFaceSpec):
+        return 0  # limited when the config is read
+    return 16 * model.context * (model.width // model.heads)
 
 
 def copied_bytes(vector_bytes: int) -> int:

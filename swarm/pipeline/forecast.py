@@ -11,7 +11,7 @@ from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import parameters_of as parameters_of
-from murmura.swarm.pipeline.shapes import stage_cut
+from murmura.swarm.pipeline.shapes import as_sent, input_spec, stage_cut
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
@@ -31,6 +31,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
     vector = footprint.trained_parameters(model, cut) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
     device = weights + 2 * vector  # the accumulated gradient, and that of the current call
+    device += footprint.buffer_bytes(model)
     host = int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)  # and the reduced one
     host += footprint.copied_bytes(vector)
     activations, tokens = footprint.Activations.of(model, cut), run.training.batch * model.context
@@ -45,4 +46,14 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
         activation_bytes_max=activations.size(
             microbatch if cut.is_last else tokens, footprint.Savings()
         ),
+        trainer_bytes=_retained_bytes(run),
     )
+
+
+def _retained_bytes(run: RunSpec) -> int:
+    """Return a trainer's share of the tensors that are kept until a step commits, with one node per stage."""
+    pipeline = pipeline_of(run)
+    boundary = sum(spec.byte_count for spec in as_sent(run, input_spec(run, 1, 1)))
+    microbatch = 2 * (pipeline.stages - 1) * boundary
+    microbatch += footprint.batch_bytes(pipeline.model, pipeline.sequences)
+    return microbatch * -(-pipeline.microbatches // pipeline.stages)

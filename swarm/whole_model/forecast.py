@@ -5,14 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import ConvnetSpec, DigitsSpec, MlpSpec, RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
+from murmura.swarm.models.classifier_sizes import classifier_sizes
 
 _SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0}
 """On the host. Collective: the outer state and an encoded mean; the outer gradient takes memory
 only if there is room. Gossip: the base, two snapshots and one neighbour's model."""
+_DIGITS: Final = (1, 8, 8, 10)
+_PIXEL: Final = (1, 1, 1, 2)
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
 """In a verified run: past outer states; the update, received inputs and mean of each kept exchange
 and the current one; and what one check recomputes and downloads."""
@@ -25,17 +28,39 @@ def trained_numbers(run: RunSpec) -> int:
     return footprint.trained_parameters(run.model, footprint.whole(run.model))
 
 
+def _of_classifier(run: RunSpec, shape: tuple[int, int, int, int]) -> Forecast:
+    """Return what an MLP or a convolutional network takes on images of this shape."""
+    model = run.model
+    assert isinstance(model, MlpSpec | ConvnetSpec)
+    parameters, features = classifier_sizes(model, *shape)
+    vectors = 2 + footprint.optimizer_vectors(run.optimizer)
+    vectors += (vectors + AUDIT_VECTORS) * run.security.verify + _SHARED_VECTORS.get(run.mode, 4.0)
+    size = DTYPE_BYTES[model.dtype]
+    activations = size * features * run.training.batch  # a batch is computed at once
+    return Forecast(
+        "the whole model",
+        parameters,
+        memory_bytes=int(vectors * size * parameters),
+        activation_bytes_min=activations,
+        activation_bytes_max=activations,
+    )
+
+
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     """Return what a peer takes; () for a model that only its own code can count."""
     model = run.model
+    if isinstance(model, MlpSpec | ConvnetSpec):
+        # The size of other images is unknown until they are read, and is checked then.
+        return (_of_classifier(run, (_DIGITS if isinstance(run.data, DigitsSpec) else _PIXEL)),)
     if not isinstance(model, footprint.Transformer):
         return ()
     cut = footprint.whole(model)
     vector = trained_numbers(run) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
     device = weights + int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
-    device += footprint.temporary_bytes(model, cut)
+    device += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
     shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
+    shared += footprint.batch_bytes(model, run.training.batch)
     if run.security.verify:  # a second learner recomputes other members' work
         shared += device + AUDIT_VECTORS * vector
     activations = footprint.Activations.of(model, cut)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,8 @@ from murmura.node.run.file import options_of, refused_pattern, run_from_plain
 from murmura.node.run.forecast import check_fits, forecast_lines, forecasts
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.models.registry import build_whole
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 
@@ -88,3 +91,42 @@ def test_a_verified_run_counts_its_second_learner_and_audit_copies() -> None:
     extra = verified.memory_bytes - unverified.memory_bytes
     assert extra == unverified.device_bytes + AUDIT_VECTORS * 4 * verified.parameters
     assert verified.activation_bytes_min == unverified.activation_bytes_max
+
+
+TEXT = {"pattern": "{stdlib}/*.py", "sha256": "0" * 64}
+DIGITS = {"kind": "digits"}
+BYTES = {"kind": "byte-transformer", "width": 8, "heads": 1, "context": 8192}
+PRETRAINED = {
+    "kind": "huggingface", "sha256": "0" * 64, "parameters": 9000, "layers": 3, "width": 8,
+    "vocabulary": 300, "context": 8192,
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("mode", "model", "data"),
+    [
+        *product(("collective", "gossip", "pipeline"), (BYTES, PRETRAINED), [TEXT]),
+        ("moe", BYTES, TEXT),
+        ("collective", {"kind": "somebodys", "context": 8192}, TEXT),
+        ("gossip", {"kind": "mlp", "width": 2048}, DIGITS),
+        ("collective", {"kind": "convnet", "channels": [256]}, DIGITS),
+    ],
+)
+def test_a_huge_batch_is_refused(mode: str, model: Any, data: Any) -> None:
+    def check(batch: int) -> None:
+        plain = {"name": "x", "mode": mode, "model": model, "data": data}
+        plain |= {"training": {"batch": batch}}
+        plain |= {"pipeline": {"microbatches": batch}} if mode == "pipeline" else {}
+        check_fits(run_from_plain(plain, source="test"), NodeConfig(), room_bytes=2 << 30)
+
+    check(4)
+    with pytest.raises(ConfigError, match=r"available: 2\.0 GB"):
+        check(65536)
+
+
+@pytest.mark.parametrize("model", [{"kind": "mlp"}, {"kind": "convnet", "norm": True}])
+def test_a_classifier_is_counted_as_torch_builds_it(model: Any) -> None:
+    plain = {"name": "x", "mode": "gossip", "model": model, "data": DIGITS}
+    run = run_from_plain(plain, source="test")
+    built = build_whole(run.model, SampleShape(1, 8, 8, 10), 0)
+    assert forecasts(run)[0].parameters == sum(p.numel() for p in built.parameters())
