@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from typing import Final, get_args
 
+from benchmarks.byzantine import defaults
 from benchmarks.byzantine.attacks import ATTACKS
 from benchmarks.byzantine.cases import ROUNDS, Defence, Job, Outcome, run
 from benchmarks.byzantine.overhead import overhead
@@ -36,7 +37,10 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--attack", choices=ATTACKS, help="this one only")
+    defaults.add_arguments(parser)
     options = parser.parse_args()
+    if options.defaults:
+        return defaults.main(parser, options)
     started_s = time.monotonic()
     attacks = list(ATTACKS) if options.attack is None else [options.attack]
     cost = overhead()  # first: the machine is its own

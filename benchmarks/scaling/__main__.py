@@ -6,7 +6,6 @@ import argparse
 import json
 import os
 import sys
-import sysconfig
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import Any, Final
 
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.figures import Figures
+from benchmarks.scaling.runs import PYTHON_SOURCE, SHAKESPEARE
 from benchmarks.scaling.trials import Trials
 
 BOUNDS: Final = {
@@ -27,8 +27,6 @@ BOUNDS: Final = {
 }
 _DEFAULT_PARTS: Final = ("peers", "slow_peer", "recipe", "costs", "daemons")
 _PARTS: Final = (*_DEFAULT_PARTS, "larger", "lora")
-_SHAKESPEARE: Final = Path(__file__).resolve().parents[3] / "shared/data/shakespeare.txt"
-_PYTHON_SOURCE: Final = Path(sysconfig.get_path("stdlib"), "[a-h]*.py")
 _PLOTTED: Final = (1, 2, 4, 8)
 
 
@@ -44,7 +42,7 @@ def main() -> int:
     add("--cache", type=Path, help="reuse the runs stored here; empty it when the code changes")
     add("--plot", type=Path, help="write loss over time for 1, 2, 4 and 8 peers to this image")
     options = parser.parse_args()
-    if options.data is None and not _SHAKESPEARE.exists():
+    if options.data is None and not SHAKESPEARE.exists():
         parser.error("pass a text of at least 1 MB with --data")
     parts = options.part or (_PARTS if options.all else _DEFAULT_PARTS)
     cores = len(os.sched_getaffinity(0))
@@ -55,7 +53,7 @@ def main() -> int:
         cache = options.cache or Path(temporary)
         cache.mkdir(parents=True, exist_ok=True)
         with closing(Trials(cache, cores)) as trials:
-            for text in (options.data or _SHAKESPEARE, *([_PYTHON_SOURCE] if options.all else ())):
+            for text in (options.data or SHAKESPEARE, *([PYTHON_SOURCE] if options.all else ())):
                 figures = Figures(
                     text, trials, tokens=options.tokens, sweep=options.sweep or options.all
                 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sysconfig
 import tomllib
 from dataclasses import replace
 from pathlib import Path
@@ -12,6 +13,8 @@ from murmura.node.run.creating import Choices, create_run_file
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
 
+SHAKESPEARE: Final = Path(__file__).resolve().parents[3] / "shared/data/shakespeare.txt"
+PYTHON_SOURCE: Final = Path(sysconfig.get_path("stdlib"), "[a-h]*.py")
 SMALL: Final = {"layers": 2, "width": 64, "heads": 2, "evaluation_samples": 416}
 LARGER: Final = {"layers": 3, "width": 128, "heads": 4, "evaluation_samples": 416}
 LORA: Final = {"evaluation_samples": 64}

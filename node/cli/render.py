@@ -55,6 +55,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     for warning in section.get("warnings", ()):
         yield f"warning    {warning}"
     yield f"members    {', '.join(who_is_here(report))}{_skew(network)}"
+    for row in section.get("suspects", ()):
+        yield f"suspect    {_suspect(row, network.get('names') or {})}"
     services = report["services"]
     if accepted := contributions_text(services.get("contributions", {})):
         yield f"accepted   {accepted}"
@@ -88,6 +90,13 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         yield f"version    {node['version']}, up {duration(node['uptime_seconds'])}, process {node['pid']}"
     if network.get("http"):
         yield f"page       http://{network['http']['address']}/"
+
+
+def _suspect(row: Mapping[str, Any], names: Mapping[str, str]) -> str:
+    peer, rounds = row["peer_id"], row["suspended_rounds"]
+    who = f"{names[peer]} ({peer})" if names.get(peer) else peer
+    effect = f"suspended, rounds left: {rounds}" if rounds else "ignored in this node's shard"
+    return f"{who}: {row['reason']}; {effect}"
 
 
 def section_of(report: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -118,7 +118,7 @@ def new_run(
         batch //= 2
     steps, seconds = math.ceil(tokens / (batch * context)), tokens / _tokens_per_second(size, cores)
     work = work_keys(data, batch, length.key(tokens, text_bytes), steps, seconds)
-    codec = codec_key(size.parameters)
+    codec = averaging_keys(size.parameters)
     if own:
         table = own.mode_table(steps, seconds, codec, pretrained=False)
     else:
@@ -159,10 +159,13 @@ def recipe_key(data: Mapping[str, Any], recipe: str) -> str:
     return f'recipe = "{recipe}"   # local batches, round length and outer rates adapt to the nodes'
 
 
-def codec_key(parameters: float) -> str:
+def averaging_keys(parameters: float) -> str:
     """A small model's rounds are limited by latency, so it gets the faster and finer codec."""
     name, bits = ("int8", 8) if parameters < _SMALL_MODEL else ("e3m0", 4)
-    return f'codec = "{name}"        # {bits}-bit quantization: {parameters * bits / 8e6:,.1f} MB per update'
+    return (
+        f'codec = "{name}"        # {bits}-bit quantization: {parameters * bits / 8e6:,.1f} MB per update\n'
+        'aggregate = "clip"    # limits how far a faulty peer can move the average'
+    )
 
 
 def schedule_keys(warmup_steps: int) -> str:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from murmura.node.run.length import AUTOMATIC, FLOPS_PER_CORE, Length
 from murmura.node.run.new import (
     PASSES,
-    codec_key,
+    averaging_keys,
     evaluation_keys,
     head_of,
     recipe_key,
@@ -79,7 +79,7 @@ def new_tuned_run(
     steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
-    codec = codec_key(trained_parameters(model, whole(model)))
+    codec = averaging_keys(trained_parameters(model, whole(model)))
     if stages:
         mode, table = "pipeline", _pipeline(stages, batch, layers, weights_sha256)
     elif own:

@@ -327,6 +327,9 @@ class Averaging:
 
     def _receive(self, now_s: float, peer: PeerID, message: Message) -> Effects:
         match message:
+            case Join() | Come() if peer in self.contacts.ignored:
+                newest = self._versions.get(message.key, message.version)
+                return [Send(peer, Late(message.key, message.version, newest))]
             case Join():
                 return self._receive_join(now_s, peer, message)
             case Noted():

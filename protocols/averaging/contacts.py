@@ -31,6 +31,7 @@ class Contacts:
         self._heard: dict[PeerID, None] = {}
         self._down_until_s: dict[PeerID, float] = {}
         self._only: frozenset[PeerID] | None = None
+        self.ignored: frozenset[PeerID] = frozenset()
         self.changes = 0
         """Rises whenever `live` may give something new."""
 
@@ -54,6 +55,11 @@ class Contacts:
         """Count only these as live."""
         self.changes += peers != self._only
         self._only = peers
+
+    def ignore(self, peers: frozenset[PeerID]) -> None:
+        """Neither wait for these peers, nor meet at them, nor put them in our groups."""
+        self.changes += peers != self.ignored
+        self.ignored = peers
 
     def heard(self, peer: PeerID) -> None:
         """A peer wrote to us: it lives."""
@@ -80,7 +86,7 @@ class Contacts:
             del self._down_until_s[peer]
             self.changes += 1
         known = {*self._named, *self._heard} if self._only is None else self._only
-        return sorted(peer for peer in known if peer not in self._down_until_s)
+        return sorted(peer for peer in known - self.ignored if peer not in self._down_until_s)
 
     def place(
         self, now_s: float, key: str, version: int, *, excluded: Collection[PeerID] = ()

@@ -401,7 +401,7 @@ class AdaptiveCollective(Collective):
     def _call(self) -> int:
         """Return the version under which others have begun this round, or 0."""
         fragment = self._fragment
-        valid = range(self._next_due(0, 0), self.plan.version + _RETRIES)
+        valid = range(self._next_due(0, 0), self.plan.version + _RETRIES + self.rejected_in_row)
         calls = (call.version for call in self._heard.values() if call.line == fragment.line)
         return max((version for version in calls if version in valid), default=0)
 
@@ -449,9 +449,10 @@ class AdaptiveCollective(Collective):
         peers = self.gathering.peers
         report = self.workload.hand_in(joining=not peers.issuperset(self._joining))
         self._begun_s = self._now_s
+        begun = super()._begin(index)
         return replace(
-            super()._begin(index),
+            begun,
             weight=min(report.samples, self._spec.averaging.weight_max) or _EMPTY_WEIGHT,
-            alone=not peers or self._misses >= _RETRIES,
+            alone=begun.alone or not peers or self._misses - self.rejected_in_row >= _RETRIES,
             note=to_bytes(report),
         )

@@ -8,6 +8,7 @@ Rules:
   - A round that is missed changes nothing. What was trained stays in the model, and is in the next round's outer gradient.
     Whoever missed one asks members where they are, and takes over their outer state if they went on (`progress`). Until it
     knows it trains no further than to the step of the next round: it would lead all others past rounds that they need.
+  - A mean that is rejected counts as a missed round. The shell removes suspended peers from the contacts (`trust`).
   - A member that begins a round calls the others: who has trained enough since its last one joins at once, its own step jumping
     to the round's. So the fastest sets the pace, and slower ones take part with as many steps as they have.
   - After the last step of the run every fragment is averaged once more, so that the outcome has everybody's work in it: the
@@ -49,6 +50,7 @@ from murmura.protocols.collective.events import (
     Job,
     MeanApplied,
     MeanArrived,
+    MeanRejected,
     OuterTaken,
     RollBack,
     RolledBack,
@@ -96,6 +98,8 @@ BROKEN_MAX: Final = 3
 """Steps in a row whose gradient is not finite; then the outer parameters are better than ours."""
 LAST_ROUNDS_MAX: Final = 8
 """Tries of a round after the last step: they are called by the steps that would follow."""
+REJECTIONS_MAX: Final = 6
+"""Rejected means in a row, enough to suspend their sources. After that a peer continues alone."""
 CALLED_MAX: Final = 64
 """Members that are told of a round that begins; the group's meeting place finds the others."""
 _LOOK_S: Final = 5.0
@@ -146,7 +150,7 @@ class Collective:
         self.step = step
         self.fragments = list(fragments or (Fragment() for _ in range(schedule.fragments)))
         self.contacts: tuple[PeerID, ...] = ()
-        self.progress = PeerProgress(own, rng=rng, is_known=is_known)
+        self.progress = PeerProgress(own, rng=rng, is_known=is_known, lead_max=2 * spec.local_steps)
         self._job: Job | None = None
         self.divergence = Divergence(halts=halts)
         self._broken = 0
@@ -163,6 +167,7 @@ class Collective:
         """That succeeded, over all fragments."""
         self.missed = 0
         self.missed_in_row = 0
+        self.rejected_in_row = 0
         self.rollbacks = 0
         self.joined_early = 0
         self.last_round_s: float | None = None
@@ -364,6 +369,9 @@ class Collective:
         if fragment.round == "averaging" and fragment.round_version == event.version:
             if event.may_count and not fragment.may_count:
                 fragment.may_count = event.version
+            if isinstance(event, MeanRejected):
+                self.rejected_in_row += 1
+                self._roll_back |= event.ours
             self._miss(event.now_s, fragment)
         return ()
 
@@ -413,6 +421,7 @@ class Collective:
     def _adopted(self, fragment: Fragment, taken: Taken, *, counted: bool) -> None:
         fragment.adopt(taken.version, taken.lines, counted=counted)
         self.divergence.retry()
+        self.rejected_in_row = 0
         if self._verified:
             fragment.trained = 0
         if self._ended_without_us(fragment):
@@ -450,7 +459,7 @@ class Collective:
             return
         fragment.averaged()
         self.rounds += 1
-        self.missed_in_row = 0
+        self.missed_in_row = self.rejected_in_row = 0
         self.last_round_s = now_s
 
     def _go_on(self, now_s: float) -> list[CollectiveEffect]:
@@ -527,7 +536,8 @@ class Collective:
         fragment.begin(version=version, step=self.step)
         # Who has nothing to hand in counts for one step, so that others are not alone.
         weight = min(max(1, fragment.trained), int(self._spec.averaging.weight_max))
-        return BeginRound(index, version, fragment.line, weight, alone=not self.contacts)
+        alone = not self.contacts or self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
+        return BeginRound(index, version, fragment.line, weight, alone)
 
     def _due(self) -> list[int]:
         """Return the fragments whose round begins now: we have trained them, and have not tried at this step."""

@@ -66,6 +66,14 @@ class RoundMissed:
 
 
 @dataclass(frozen=True, slots=True)
+class MeanRejected(RoundMissed):
+    """The mean failed its test. The round is repeated, with the work that was in it."""
+
+    ours: bool = False
+    """Our own update is faulty, so our work is discarded."""
+
+
+@dataclass(frozen=True, slots=True)
 class MeanApplied:
     """The outer step that was wanted is done; or could not be, since its outcome is not finite, and nothing has changed."""
 

@@ -3,7 +3,7 @@
 This is a pure function, so every member gets the same plan. Reports are untrusted:
   - A peer is credited with no more samples than the plan assigned to it.
   - Its speed counts as at most `SPEED_RATIO_MAX` times the others' median, or as what it had before.
-  - The most senior member is never put on standby.
+  - The most senior member is never put on standby, nor is a majority for a speed that a few claim.
 """
 
 from __future__ import annotations
@@ -182,6 +182,22 @@ def _capped(cost: Cost, usual: Cost, accepted_s: float) -> Cost:
     )
 
 
+def _doubted(group: Sequence[_Member], everybody: Sequence[_Member]) -> list[_Member]:
+    """Return the members without the advantage in speed that they could have made up."""
+    sample_s = statistics.median_high(member.cost.sample_s for member in everybody)
+    overhead_s = statistics.median_high(member.cost.overhead_s for member in everybody)
+
+    def slowed(seconds: float, usual_s: float) -> float:
+        return max(seconds, min(usual_s, SPEED_RATIO_MAX * seconds))
+
+    return [
+        replace(
+            m, cost=Cost(slowed(m.cost.sample_s, sample_s), slowed(m.cost.overhead_s, overhead_s))
+        )
+        for m in group
+    ]
+
+
 def _best_group(
     budget: Budget, everybody: Sequence[_Member]
 ) -> tuple[Sequence[_Member], Setup, float, int]:
@@ -214,5 +230,9 @@ def _best_group(
     speed = best[1].useful_samples_per_s
     if speed < STANDBY_GAIN * whole[1].useful_samples_per_s:
         return *whole, 0
+    if len(everybody) > 2 and 2 * len(best[0]) <= len(everybody):
+        few, all_ = (option(_doubted(group, everybody))[1] for group in (best[0], everybody))
+        if few.useful_samples_per_s < STANDBY_GAIN * all_.useful_samples_per_s:
+            return *whole, 0
     pause = int(_RETRY_ROUNDS * max(link_s, slowest_s) * speed / budget.batch)
     return *best, max(1, budget.steps // ROUNDS_MIN, pause)

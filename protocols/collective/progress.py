@@ -31,7 +31,8 @@ from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.verdicts import Verdict, judge, step_of
 from murmura.protocols.ids import PeerID
 
-ASKED_MAX: Final = 5
+ASKED_MAX: Final = 16
+"""In a smaller sample, a malicious minority would often be the majority."""
 KNOWN_MIN: Final = 3
 """Where fewer are known for their work, strangers are asked as well: they may be all that has gone on while we were away."""
 WITNESSES_MAX: Final = 2
@@ -66,6 +67,7 @@ class PeerProgress:
 
     Args:
       is_known: tells whether a member is known for its work. Whoever comes with many identities would outvote all others.
+      lead_max: how many steps a single member may claim beyond the state that it has.
     """
 
     def __init__(
@@ -74,7 +76,9 @@ class PeerProgress:
         *,
         rng: random.Random,
         is_known: Callable[[PeerID], bool] = lambda peer: True,
+        lead_max: int = 1 << 62,
     ) -> None:
+        self._lead_max = lead_max
         self._own = own
         self._rng = rng
         self._is_known = is_known
@@ -213,7 +217,12 @@ class PeerProgress:
         """Everybody has answered, or had the time to."""
         said = {peer: found for peer, found in self._answers.items() if found.fragments}
         self._forget_step_if_behind()
-        self.step = max(self.step, step_of(said))
+        step = step_of(said)
+        if len(said) == 1 and any(own.version for own in mine):
+            (status,) = said.values()
+            shown = max(fragment.version for fragment in status.fragments)
+            step = min(step, shown + self._lead_max)
+        self.step = max(self.step, step)
         self._behind.clear()
         self.rounds.clear()
         for index, own in enumerate(mine):

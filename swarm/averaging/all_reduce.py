@@ -12,7 +12,8 @@ from __future__ import annotations
 import logging
 import math
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, assert_never
 
@@ -37,7 +38,7 @@ from murmura.protocols.averaging.events import (
     RoundWanted,
     StartExchange,
 )
-from murmura.protocols.averaging.messages import decode_message_untrusted, encode_message
+from murmura.protocols.averaging.messages import Member, decode_message_untrusted, encode_message
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.core import (
     Blame,
@@ -52,7 +53,7 @@ from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.codecs import CODECS, codec_of_means
-from murmura.swarm.averaging.encoded import EncodedVector
+from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
     Bytes,
@@ -63,6 +64,7 @@ from murmura.swarm.averaging.exchange import (
     fetch_mean,
     layout_of,
 )
+from murmura.swarm.averaging.inputs import Inputs
 from murmura.swarm.averaging.notary import Notary, OwnUpdate
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
@@ -126,6 +128,19 @@ class Averaged:
     seconds: Phases
     notes: tuple[bytes, ...] = ()
     """Of the group, in its order."""
+    shards: tuple[slice, ...] = ()
+    """The range of the mean that each of the group summed."""
+    inputs: Inputs | None = None
+    """What the group sent to our shard; see `Averager.bounding`."""
+
+    @property
+    def vector(self) -> Vector:
+        return self.encoded or self.mean
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        said = zip(self.group, self.weights, self.notes, strict=True)
+        return tuple(Member(peer, weight, 0.0, note) for peer, weight, note in said)
 
 
 @dataclass(slots=True)
@@ -168,6 +183,8 @@ class Averager:
       bandwidth_max: members that state more are left out.
       look: told that peers are wanted: look in the directory, and give them to `found`.
       compact: a large mean may be returned as `Averaged.encoded`, to save memory.
+      bounded: shards have a maximum size, and clipping keeps the weights of `bounding`. The same at
+        all peers, so it is off in runs that earlier releases can join.
     """
 
     def __init__(
@@ -186,6 +203,7 @@ class Averager:
         bandwidth_max: float = math.inf,
         chunk_elements: int = CHUNK_ELEMENTS,
         compact: bool = False,
+        bounded: bool = False,
     ) -> None:
         spec = spec or AveragingSpec()
         self.core = Averaging(me, spec, rng=rng, bandwidth_max=bandwidth_max)
@@ -201,7 +219,9 @@ class Averager:
             notary,
             spec.exchange_ceiling_s,
             compact,
+            bounded,
         )
+        self._bounds: dict[str, Callable[[Sequence[Member]], Inputs]] = {}
         self._wanted: dict[str, _Wanted] = {}
         self._held: dict[bytes, _Held] = {}
         self._last: dict[str, Averaged] = {}
@@ -243,6 +263,15 @@ class Averager:
             self._gathering = gathering
             self.core.expect(gathering)
             self._driver.feed(Tick(trio.current_time()))
+
+    @contextmanager
+    def bounding(self, key: str, inputs: Callable[[Sequence[Member]], Inputs]) -> Iterator[None]:
+        """Within this block, `inputs` is called for each exchange of a key and bounds our shard."""
+        self._bounds[key] = inputs
+        try:
+            yield
+        finally:
+            del self._bounds[key]
 
     def lost(self, peer: PeerID) -> None:
         """The transport cannot reach a peer any more."""
@@ -417,8 +446,15 @@ class Averager:
         values, wanted.values = wanted.values, None
         if values is None:
             values = self._tools.memory_for_mean(len(wanted.vector))
+        inputs = self._bounds[effect.key](effect.members) if effect.key in self._bounds else None
         exchange = Exchange(
-            self._tools, self._me, effect, wanted.vector, values=values, count=held.count
+            self._tools,
+            self._me,
+            effect,
+            wanted.vector,
+            values=values,
+            count=held.count,
+            inputs=inputs,
         )
         self._start(effect, self._exchange, exchange)
         held.exchange = exchange
@@ -466,7 +502,9 @@ class Averager:
             "averaged: key=%s version=%d members=%d attempts=%d seconds=%.3f",
             done.key, done.version, len(done.members), done.attempts, done.phases.averaging_s,
         )  # fmt: skip
-        values = held.mean.values
+        values, inputs = held.mean.values, None
+        if held.exchange is not None:  # it outlives the round, and must not keep the inputs
+            inputs, held.exchange.inputs = held.exchange.inputs, None
         wanted.result = Averaged(
             mean=values if isinstance(values, Tensor) else torch.empty(0),
             encoded=None if isinstance(values, Tensor) else values,
@@ -478,8 +516,12 @@ class Averager:
             bytes_sent=held.count.sent,
             bytes_received=held.count.received,
             seconds=done.phases,
+            shards=held.mean.shards,
+            inputs=inputs,
         )
-        self._last[done.key] = replace(wanted.result, mean=torch.empty(0), encoded=None)
+        self._last[done.key] = replace(
+            wanted.result, mean=torch.empty(0), encoded=None, inputs=None
+        )
         wanted.held = held
         wanted.done.set()
         if self._tools.notary is not None:

@@ -23,19 +23,23 @@ _FAR: Final = 1e3
 
 
 @torch.no_grad()
-def clipped_mean(vectors: Sequence[Tensor], weights: Sequence[float], out: Tensor) -> None:
+def clipped_mean(
+    vectors: Sequence[Tensor], weights: Sequence[float], out: Tensor, *, bounded: bool = False
+) -> None:
     """Write the clipped mean of n vectors to `out`.
 
     Args:
       vectors: (m,) float32, finite.
       weights: of each. None counts more than the upper median of those above 0: what a peer says of itself is its word.
       out: (m,) float32; none of the vectors.
+      bounded: the weights are bounded already, and count in full. The centre and the radius still
+        follow the majority, so a heavy vector moves the result by a bounded distance.
     """
     if min(weights) <= 0:
         vectors = [vector for vector, weight in zip(vectors, weights, strict=True) if weight > 0]
         weights = [weight for weight in weights if weight > 0]
-    shares = torch.tensor(weights, dtype=torch.float64)
-    shares = shares.clamp(max=float(_upper_median(shares)))
+    whole = torch.tensor(weights, dtype=torch.float64)
+    shares = whole.clamp(max=float(_upper_median(whole)))
     # About one of the vectors, of a usual size: what they have in common would cost the digits in which they differ.
     sizes = torch.stack([torch.linalg.vector_norm(vector) for vector in vectors])
     about = vectors[int(sizes.argsort()[len(vectors) // 2])]
@@ -47,6 +51,8 @@ def clipped_mean(vectors: Sequence[Tensor], weights: Sequence[float], out: Tenso
     ):  # true of what is too large to be squared
         products = _shortened(rows)
     coefficients = _centre(products, shares)
+    if bounded:
+        coefficients = _reweighted(coefficients, shares, whole)
     torch.mv(rows.T, coefficients.to(torch.float32), out=out)
     out.add_(about)
 
@@ -78,6 +84,17 @@ def _centre(products: Tensor, shares: Tensor) -> Tensor:
             return following
         coefficients = following
     return coefficients
+
+
+def _reweighted(centre: Tensor, shares: Tensor, weights: Tensor) -> Tensor:
+    """Return the coefficients of the weighted mean of the vectors, each clipped about the centre.
+
+    A vector with more work in it is longer, so its radius grows with the root of its extra weight.
+    """
+    clipped = centre / shares
+    clipped = (clipped / clipped.max() * (weights / shares).sqrt()).clamp(max=1.0)
+    moved = clipped * weights / weights.sum()
+    return moved + centre * (1 - moved.sum())
 
 
 def _upper_median(values: Tensor) -> Tensor:

@@ -30,6 +30,7 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.averaging.codecs import Codec, codec_of_means, decode_untrusted
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
+from murmura.swarm.averaging.inputs import Inputs
 from murmura.swarm.averaging.notary import Notary, NotCommittedError, OwnUpdate, Promise
 from murmura.swarm.averaging.parts import chunk_spans, part_spans
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Refusal, WireTensor
@@ -47,6 +48,8 @@ IN_FLIGHT: Final = 4
 """Chunks on their way to one member: enough that its line is never idle while it sums."""
 IN_FLIGHT_ALL: Final = 64
 """To all of them: each takes a stream, and its memory here and there. One to each member at the least."""
+SHARD_RATIO_MAX: Final = 2
+"""The largest shard over the equal one, whatever bandwidth its owner states."""
 _BUSY_S: Final = 1.0
 """The longest between two tries at a member that says it is busy."""
 _OWNERS_SHARE: Final = 0.7
@@ -75,6 +78,8 @@ class Mean:
     """Encoded, by part."""
     signatures: Mapping[int, bytes] = field(default_factory=dict)
     """Of each part's owner, in a verified run."""
+    shards: tuple[slice, ...] = ()
+    """The range that each member summed."""
 
 
 @dataclass(slots=True)
@@ -93,6 +98,8 @@ class Tools:
     """The longest wait for one chunk, however long the whole exchange may take."""
     compact: bool = False
     """Large means stay encoded."""
+    bounded: bool = False
+    """See `Averager`."""
 
     def memory_for_mean(self, elements: int) -> Tensor | None:
         """Return (n,) float32, or None if the mean is large and can stay encoded."""
@@ -155,11 +162,11 @@ class Cut:
         if tools.notary is not None:
             self.weights = tools.notary.weights(effect.members)
             owners = tuple(itertools.compress(effect.members, self.weights))
-        spans = part_spans(elements, [member.bandwidth for member in owners])
+        share_max = SHARD_RATIO_MAX / len(owners) if tools.bounded else 1.0
+        spans = part_spans(elements, [member.bandwidth for member in owners], share_max)
         owned = dict(zip((member.peer for member in owners), spans, strict=True))
-        self.chunks = [
-            chunk_spans(owned.get(peer, slice(0, 0)), tools.chunk_elements) for peer in self.members
-        ]
+        self.shards = tuple(owned.get(peer, slice(0, 0)) for peer in self.members)
+        self.chunks = [chunk_spans(shard, tools.chunk_elements) for shard in self.shards]
 
     def owned(self) -> Iterator[tuple[PeerID, slice]]:
         """Yield every chunk of the vector, in order, with who sums it."""
@@ -178,6 +185,7 @@ class Exchange:
     Args:
       values: (n,) float32, memory for the mean; None leaves it encoded.
       count: what is sent and received is added to it.
+      inputs: bounds the members' weights and values in our shard.
     """
 
     def __init__(
@@ -189,15 +197,18 @@ class Exchange:
         *,
         values: Tensor | None,
         count: Bytes,
+        inputs: Inputs | None = None,
     ) -> None:
         self.effect = effect
+        self.inputs = inputs
         self._tools = tools
         self._me = me
         self._vector = vector
         self._cut = Cut(effect, vector.numel(), tools)
         self._mine = self._cut.members.index(me)
-        total = sum(self._cut.weights)
-        self._shares = [weight / total for weight in self._cut.weights]
+        weights = inputs.weights if inputs else self._cut.weights
+        self._shares = [weight / sum(weights) for weight in weights]
+        self._recycles = tools.notary is None and not (inputs and inputs.keeps)
         self._sums = [_Sum() for _ in self._cut.chunks[self._mine]]
         self._encoded: list[list[Chunk]] = [[()] * len(spans) for spans in self._cut.chunks]
         self._hashes: list[list[bytes]] = [[b""] * len(spans) for spans in self._cut.chunks]
@@ -248,7 +259,7 @@ class Exchange:
             self._cut.encoded(self._tools.codec, chunks) if self._values is None else self._values
         )
         signatures = self._signatures if self._promise is not None else {}
-        return Mean(self.effect.exchange, digests, values, chunks, signatures)
+        return Mean(self.effect.exchange, digests, values, chunks, signatures, self._cut.shards)
 
     async def _commit(self) -> None:
         """Sign what we will send, and know what the others have signed, before anything is sent. Raises ExchangeFailedError."""
@@ -379,7 +390,7 @@ class Exchange:
         except _BadChunkError as bad:
             self._tools.caller.guard.fault(bad.peer, RemoteProtocolError(bad.reason, bad.peer))
             raise ExchangeFailedError(bad.peer, bad.reason) from bad
-        if self._tools.notary is None:  # else it has kept them
+        if self._recycles:
             for tensors in entry.received.values():
                 for tensor in tensors:
                     recycle(tensor.data)
@@ -400,12 +411,16 @@ class Exchange:
             assert self._promise is not None
             if not self._promise.is_kept(peer, span, _hash(tensors), tensors):
                 raise _BadChunkError(peer, "sent other numbers than it had signed")
-        vectors = (self._numbers_of(peer, span, received) for peer in self._cut.members)
-        if self._tools.clips:
-            clipped_mean(list(vectors), self._shares, out=total)
+        vectors = [self._numbers_of(peer, span, received) for peer in self._cut.members]
+        if (inputs := self.inputs) is not None:
+            vectors = inputs.admit(span.start, vectors)
+            inputs.keep(span, codec, [received.get(peer, ()) for peer in self._cut.members])
+        is_pair = self._tools.bounded and len(vectors) < 3  # clipping leaves a pair's mean as it is
+        if self._tools.clips and not is_pair:
+            clipped_mean(vectors, self._shares, out=total, bounded=self._tools.bounded)
         else:
-            torch.mul(next(vectors), self._shares[0], out=total)
-            for values, share in zip(vectors, self._shares[1:], strict=True):
+            torch.mul(vectors[0], self._shares[0], out=total)
+            for values, share in zip(vectors[1:], self._shares[1:], strict=True):
                 total.add_(values, alpha=share)
         spool.release(self._vector[span])
         codec = codec_of_means(codec)
@@ -527,7 +542,7 @@ async def _fetch_from(
             raise ExchangeFailedError(holder, str(error)) from error
         parts.append(tuple(chunks))
     mean = cut.encoded(tools.codec, parts) if values is None else values
-    return Mean(effect.exchange, effect.digests, mean, tuple(parts), signatures)
+    return Mean(effect.exchange, effect.digests, mean, tuple(parts), signatures, cut.shards)
 
 
 def _places(codec: Codec, span: slice) -> list[memoryview]:

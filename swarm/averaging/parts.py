@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from murmura.swarm.averaging.butterfly import part_slices
 
 
-def part_spans(elements: int, bandwidths: Sequence[float]) -> tuple[slice, ...]:
+def part_spans(
+    elements: int, bandwidths: Sequence[float], share_max: float = 1.0
+) -> tuple[slice, ...]:
     """Cut a vector so that all members are done at the same time; a slow one gets a small part, or an empty one.
 
     With a share f of the vector a member of n receives, and sends, (1 - f) + (n - 1) f of it: its own numbers of the others'
@@ -16,6 +18,7 @@ def part_spans(elements: int, bandwidths: Sequence[float]) -> tuple[slice, ...]:
 
     Args:
       bandwidths: bytes per second, by member; equal parts when one of them is 0, which means not known.
+      share_max: the parts are made more equal until none exceeds this share of the vector.
     """
     count = len(bandwidths)
     if count <= 2 or min(bandwidths) <= 0 or min(bandwidths) == max(bandwidths):
@@ -29,6 +32,9 @@ def part_spans(elements: int, bandwidths: Sequence[float]) -> tuple[slice, ...]:
             break
         order.pop()
     shares = [max(0.0, (time * bandwidth - 1) / (count - 2)) for bandwidth in bandwidths]
+    if share_max < min(1.0, max(shares)):
+        kept = (share_max - 1 / count) / (max(shares) - 1 / count)
+        shares = [kept * share + (1 - kept) / count for share in shares]
     ends = []
     total = 0.0
     for share in shares:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-import time
+import functools
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 import trio
 
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective import claims
 from murmura.protocols.collective.adaptive import AdaptiveCollective
 from murmura.protocols.collective.events import (
+    BeginRound,
     CollectiveEvent,
     MeanApplied,
     StateAdopted,
@@ -111,9 +115,9 @@ class AdaptivePeer(CollectivePeer):
     async def _train(self, wanted: TrainStep) -> None:
         work, holder = wanted.work, self._holder
         assert work is not None
-        started_s = time.perf_counter()
+        started_s = trio.current_time()
         trained: TrainedBatch = await self._run_batch(lambda: holder.train_work(wanted.step, work))
-        step_s, samples = time.perf_counter() - started_s, len(work.positions)
+        step_s, samples = trio.current_time() - started_s, len(work.positions)
         holder.training_seconds += step_s
         self._throughput.stepped(samples, step_s)
         self._hooks.trained(replace(trained, samples=samples))
@@ -125,6 +129,9 @@ class AdaptivePeer(CollectivePeer):
         self._driver.feed(
             TimedStep(trio.current_time(), trained.finite, samples, gradient_s, step_s - gradient_s)
         )
+
+    def _claims(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
+        return functools.partial(claims.by_plan, self.core.plan)
 
     def _accepted_samples(self) -> dict[PeerID, float]:
         return accepted_samples(self.core.plan, self._weights)

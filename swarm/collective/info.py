@@ -38,6 +38,7 @@ INFO: Final = ModeInfo(
         ),
         Metric(key="rounds", counts=True, help="Averages of a fragment that succeeded."),
         Metric(key="rounds_missed", counts=True, help="Averages of a fragment that did not."),
+        Metric(key="rounds_rejected", counts=True, help="Averages that failed their test."),
         Metric(key="group", help="Peers in the last average."),
         Metric(key="joined_early", counts=True, help="Rounds joined before all local steps."),
         Metric(key="adoptions", counts=True, help="Outer states taken over from members."),

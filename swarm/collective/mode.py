@@ -26,6 +26,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
+from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
@@ -50,6 +51,7 @@ log = logging.getLogger(__name__)
 
 _MISSED_MAX: Final = 3
 """Rounds missed in a row; more are a problem that a person should look at."""
+_DISTRUSTED: Final = "the other members reject this node's updates: check it with `murmura doctor`"
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
 
@@ -111,8 +113,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         self._own.new_epoch()
 
     def _open_peer(self, resources: Resources, model: Holder, *, founds: bool) -> CollectivePeer:
-        plain = OwnDataPeer if model.quota else CollectivePeer
-        return (AdaptivePeer if self._spec.recipe else plain)(
+        return peer_class(model)(
             self._context,
             resources,
             model,
@@ -140,15 +141,11 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             self._context.me,
             resources.caller,
             resources.codec,
-            spec=self._spec.averaging,
-            codec=self._spec.codec,
-            clips=self._spec.aggregate == "clip",
             notary=self._verifier(resources, model) if isinstance(model, VerifiedHolder) else None,
             rng=random.Random(self._context.rng.getrandbits(64)),
             look=self._presence.look_now,
             bandwidth=self._bandwidth,
-            bandwidth_max=DIRECT_BYTES_PER_S,
-            compact=True,
+            **averager_options(self._run),
         )
         resources.caller.on_unreachable = averager.lost
         return averager
@@ -264,6 +261,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             in_run=progress.in_run and peer.core.ready,
             resting=peer.core.waits_for_peers > 0,
             problems=(*progress.problems, *self._missed()),
+            warnings=(_DISTRUSTED,)
+            if peer.screening and peer.screening.trust.is_distrusted
+            else (),
         )
         return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
 
@@ -297,6 +297,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             status["work_used"] = holder.is_used(self._context.me)
         if isinstance(peer, AdaptivePeer):
             status |= peer.detail()
+        if peer.screening:
+            status["rounds_rejected"] = peer.screening.rejected
+            status["suspects"] = peer.screening.suspects()
         return status | {
             "samples_trained": self._pace.samples_trained,
             "steps_trained": self._steps_trained,
@@ -372,6 +375,25 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         step, parameters = await peer.on_model(holder.best)
         tensors = SpooledTensors(holder.learner.hosted.layout.views(parameters))
         return await self._write(path, lambda: tensors, options, step=step)
+
+
+def peer_class(holder: Holder) -> type[CollectivePeer]:
+    if holder.spec.recipe:
+        return AdaptivePeer
+    return OwnDataPeer if holder.quota else CollectivePeer
+
+
+def averager_options(run: RunSpec) -> dict[str, Any]:
+    """Return the arguments of `Averager` that all peers of a run have in common."""
+    spec = run.settings(CollectiveSpec)
+    return {
+        "spec": spec.averaging,
+        "codec": spec.codec,
+        "clips": spec.aggregate == "clip",
+        "bandwidth_max": DIRECT_BYTES_PER_S,
+        "compact": True,
+        "bounded": bool(spec.recipe) or run.has_own_data,
+    }
 
 
 def histories_of(note: bytes, fragments: int) -> list[History] | None:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from dataclasses import replace
 
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective import claims
 from murmura.protocols.collective.events import BeginRound, CollectiveEvent, MeanArrived
 from murmura.protocols.collective.plan import Report, report_of, to_bytes
 from murmura.protocols.ids import PeerID
@@ -19,6 +23,10 @@ class OwnDataPeer(CollectivePeer):
         assert quota is not None
         report = Report(samples=len(quota.positions(self.core.step - steps, steps)))
         await super()._begin_round(replace(wanted, note=to_bytes(report)))
+
+    def _claims(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
+        batch = self._context.run.training.batch
+        return functools.partial(claims.by_quota, self._steps_in(wanted), batch)
 
     def _dispatch(self, event: CollectiveEvent) -> None:
         if isinstance(event, MeanArrived) and event.fragment == 0:

@@ -18,6 +18,8 @@ from typing import Any, Final, assert_never
 import trio
 from torch import Tensor
 
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective import claims
 from murmura.protocols.collective.collective import LAST_ROUNDS_MAX, Collective
 from murmura.protocols.collective.events import (
     AdoptState,
@@ -31,6 +33,7 @@ from murmura.protocols.collective.events import (
     FetchState,
     MeanApplied,
     MeanArrived,
+    MeanRejected,
     OuterTaken,
     RollBack,
     RolledBack,
@@ -57,6 +60,7 @@ from murmura.protocols.collective.messages import (
     decode_message_untrusted,
     encode_message,
 )
+from murmura.protocols.collective.plan import report_of
 from murmura.protocols.collective.planner import check_plan_untrusted
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import (
@@ -77,6 +81,7 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
 from murmura.swarm.collective.info import OUTER
+from murmura.swarm.collective.screening import VOTES_SERVICE, MeanRejectedError, Screening
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
@@ -93,7 +98,7 @@ COLLECTIVE_SERVICE: Final = "collective"
 _STATUS_S: Final = 8.0
 _MISSED_ALONE: Final = 2
 """Rounds missed in a row after which members that cannot be reached are not waited for."""
-_COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE)
+_COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -177,6 +182,14 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
+        self._found: tuple[PeerID, ...] = ()
+        self.screening: Screening | None = None
+        """None in a verified run, whose members recompute each other's work instead."""
+        if has_data and not run.security.verify:
+            self.screening = Screening(
+                context, resources, holder, averager,
+                start=self._start, changed=lambda: self.contacts_found(self._found),
+            )  # fmt: skip
 
     def _new_core(self, **options: Any) -> Collective:
         spec, steps = self._holder.spec, self._context.run.training.steps
@@ -201,17 +214,27 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return peer in self.core.contacts
 
     def wire(self) -> dict[str, Endpoint]:
-        """Return the services `collective` and `state`."""
+        """Return the services that members call."""
+        votes = self.screening and Endpoint(self.screening.answer, lambda sender: SHORT)
         return {
             **self._averager.wire(),
+            **({VOTES_SERVICE: votes} if votes else {}),
             COLLECTIVE_SERVICE: Endpoint(self.answer, lambda sender: SHORT),
             STATE_SERVICE: Endpoint(self._answer_state, lambda sender: SHORT),
         }
 
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None:
         """These are in the run, by the directory."""
+        self._found, suspended = peers, self._suspended
+        if self.screening:
+            self.screening.trust.found(peers)
+        self._averager.core.contacts.ignore(suspended)
         self._averager.found(peers)
-        super().contacts_found(peers)
+        super().contacts_found(tuple(peer for peer in peers if peer not in suspended))
+
+    @property
+    def _suspended(self) -> frozenset[PeerID]:
+        return self.screening.suspended if self.screening else frozenset()
 
     def stop(self) -> None:
         """Have no further step trained, and be in a last average; `hooks.stopped` is called then."""
@@ -325,35 +348,52 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
         self._handed_in[fragment] = vector
-        averaged, may_count = await self._averaged(wanted, vector)
-        if averaged is None:
-            self._driver.feed(RoundMissed(now_s(), fragment, wanted.version, may_count))
+        result = await self._averaged(wanted, vector)
+        if isinstance(result, RoundMissed):
+            self._driver.feed(result)
         else:
-            mean = averaged.encoded or averaged.mean
-            self._arrived(wanted, mean, averaged.group, averaged.notes, averaged.weights)
+            self._arrived(wanted, result.vector, result.group, result.notes, result.weights)
 
-    async def _averaged(self, wanted: BeginRound, vector: Tensor) -> tuple[Averaged | None, bool]:
-        """Average with others. None when that failed, or is not wanted any more; and whether our vector may count all the same."""
+    async def _averaged(self, wanted: BeginRound, vector: Tensor) -> Averaged | RoundMissed:
+        """Average with others, unless the round fails, is cancelled or has its mean rejected."""
         place = wanted.fragment, wanted.version
-        scope = self._rounds.setdefault(place, trio.CancelScope())
-        if scope.cancel_called:  # before it began
-            del self._rounds[place]
-            return None, False
-        may_count = True
-        with scope:
-            try:
-                averaged = await self._averager.average(
+        average = functools.partial(self._average, wanted, vector)
+        samples = self.core.fragments[wanted.fragment].handed_in * self._context.run.training.batch
+        try:
+            if self.screening is None:
+                return await average()
+            return await self.screening.screened(
+                wanted, vector, average,
+                samples=report_of(wanted.note).samples if wanted.note else samples,
+                claim_of=self._claims(wanted),
+            )  # fmt: skip
+        except RoundAbortedError as error:
+            log.info("round missed: fragment=%d step=%d %s", *place, error)
+            error.__traceback__ = None  # its cycle would keep the vector until a collection
+            return RoundMissed(trio.current_time(), *place, error.begun)
+        except MeanRejectedError as error:
+            log.warning("mean rejected: fragment=%d step=%d reason=%s", *place, error)
+            return MeanRejected(trio.current_time(), *place, not error.ours, ours=error.ours)
+        finally:
+            self._rounds.pop(place, None)
+
+    async def _average(self, wanted: BeginRound, vector: Tensor) -> Averaged:
+        """`CancelRound` ends only this part of a round: a mean that has arrived is still tested."""
+        scope = self._rounds.setdefault((wanted.fragment, wanted.version), trio.CancelScope())
+        if begun := not scope.cancel_called:
+            with scope:
+                return await self._averager.average(
                     f"{OUTER}/{wanted.fragment}", wanted.version, vector,
                     self._holder.weight(wanted.weight), common=wanted.line, note=wanted.note,
                 )  # fmt: skip
-                return averaged, True
-            except RoundAbortedError as error:
-                log.info("round missed: fragment=%d step=%d %s", *place, error)
-                may_count = error.begun
-                error.__traceback__ = None  # its cycle would keep the vector until a collection
-            finally:
-                del self._rounds[place]
-        return None, may_count
+        raise RoundAbortedError("it was cancelled", newest=wanted.version, begun=begun)
+
+    def _claims(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
+        return functools.partial(claims.by_steps, self._steps_in(wanted))
+
+    def _steps_in(self, wanted: BeginRound) -> int:
+        since = max(self.core.fragments[wanted.fragment].version, self._context.run.first_step)
+        return max(self._holder.spec.local_steps, wanted.version - since)
 
     def _arrived(
         self,
@@ -397,7 +437,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._context.contributions.accept(wanted.version, self._accepted_samples())
         self._driver.feed(MeanApplied(trio.current_time(), fragment, finite))
         if finite:
+            self._advanced(fragment)
             await self._hooks.averaged()
+
+    def _advanced(self, fragment: int) -> None:
+        if self.screening and fragment == 0:
+            self.screening.advanced()
 
     def _accepted_samples(self) -> dict[PeerID, float]:
         batch = self._context.run.training.batch
@@ -409,7 +454,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _roll_back(self) -> None:
         await self._compute.run_own(self._holder.roll_back)
-        log.warning("the model was not finite: back to the outer parameters")
+        log.warning("the local model has diverged: rolled back to the outer parameters")
         self._driver.feed(RolledBack(trio.current_time()))
 
     async def _take_outer(self, fragment: int) -> None:
@@ -424,10 +469,13 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             await self._change_outer(
                 functools.partial(self._holder.adopt, fragment, state, history, counted=handed_in)
             )
+            if self.screening and self.screening.trust.is_distrusted:  # nobody will take our work
+                await self._compute.run_own(self._holder.take_outer, fragment)
             self._snapshots = self._new_snapshots()  # versions may come again on another line
         except NonFiniteError:
             finite = False
         self._driver.feed(StateAdopted(trio.current_time(), fragment, finite))
+        self._advanced(fragment)
 
     # --- members ---
 
@@ -438,7 +486,9 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             case StatusWanted():
                 return Answer(encode_message(self.core.status))
             case RoundBegins() | Overtaken() | Leaving() | Joining():
-                return self._heard(incoming, message)
+                return (
+                    Answer() if incoming.peer in self._suspended else self._heard(incoming, message)
+                )
             case _:
                 raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing")
 
@@ -488,6 +538,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                     )
         except (FetchError, RemoteProtocolError) as error:
             log.warning("outer state not fetched: peer=%s reason=%s", peer, error)
+            self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
+            return
+        screening = self.screening if self._holder.version or self.core.ready else None
+        if screening and not await screening.admits(wanted, state.tensors):
             self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
             return
         log.info("outer state fetched: fragment=%d step=%d", fragment, history.version)

@@ -170,6 +170,14 @@ class Learner:
         with self.hosted.using(vector):
             return self._microbatches.retrying(lambda: sum(map(float, self._losses(batch))))
 
+    def score(self, vector: Tensor, batch: Batch) -> float:
+        """Like `loss_on`, without dropout, so that two results can be compared."""
+        self.hosted.module.eval()
+        try:
+            return self.loss_on(vector, batch)
+        finally:
+            self.hosted.module.train()
+
     def evaluate(self, *, writes: bool = False) -> Evaluation:
         """Look at held-out samples.
 

@@ -196,3 +196,20 @@ def test_a_peer_without_a_first_sample_waits_for_a_long_first_step(worker_dies):
         world.kill(0)
     world.run(1100)
     assert len(idle.fragments[0].group) == (1 if worker_dies else 2)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_rejected_rounds_are_repeated_and_lose_no_work(seed):
+    world = started(3, steps=200)
+    world.rejects = lambda who, version: random.Random(f"{seed}:{version}").random() < 0.3
+    finish(world)
+    for node in world.nodes.values():
+        assert node.core.missed
+        assert not any(begun.alone for begun in node.begun)
+        assert node.core.plan.done == len(trained(world)) > 0.97 * 8 * 200
+
+
+def test_a_run_ends_even_if_every_mean_is_rejected():
+    world = started(3, steps=100)
+    world.rejects = lambda who, version: True
+    finish(world)

@@ -23,6 +23,7 @@ from murmura.protocols.collective.events import (
     FetchState,
     MeanApplied,
     MeanArrived,
+    MeanRejected,
     OuterTaken,
     RollBack,
     RolledBack,
@@ -117,6 +118,8 @@ class World:
         self.groups: dict[tuple[int, int, bytes], Group] = {}
         self.missing: Callable[[PeerID, int, int], bool] = lambda who, fragment, version: False
         """Who misses a round that others finish."""
+        self.rejects: Callable[[PeerID, int], bool] = lambda who, version: False
+        """Who rejects the mean of a round."""
         self.misses_the_end = False
         """And whether their steps count in it all the same."""
         self.apart: Callable[[PeerID, PeerID], bool] = lambda one, other: False
@@ -321,6 +324,9 @@ class World:
                 continue
             node = self.nodes[who]
             if self.missing(who, index, version):
+                continue
+            if self.rejects(who, version):
+                self._soon(0.1, who, lambda: MeanRejected(self.now_s, index, version, True))
                 continue
 
             def arrived(node: Node = node) -> CollectiveEvent:

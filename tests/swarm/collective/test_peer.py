@@ -250,6 +250,7 @@ def test_a_mean_that_is_not_finite_changes_nothing(tmp_path: Path) -> None:
     async def script(scene: Scene) -> None:
         one, other = await scene.pair()
         for node in (one, other):
+            node.peer.screening = None  # as in a verified run; with it, each would continue alone
             node.averager.change = lambda mean: mean * float("inf")
         before = one.outer().clone()
         scene.go.set()

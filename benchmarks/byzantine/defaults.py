@@ -1,0 +1,138 @@
+"""`--defaults`: attacks on the run that `murmura new` writes. docs/results.md describes the method."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import multiprocessing
+import os
+import sys
+import tempfile
+import time
+from concurrent.futures import Executor, Future, ProcessPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from threading import Lock
+from typing import Any, Final
+
+from benchmarks.byzantine.malicious import ATTACKS
+from benchmarks.byzantine.trial import Outcome, Trial, train
+from benchmarks.own_data.texts import read_texts, write_dataset
+from benchmarks.scaling.baseline import in_threads
+from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed, single
+from murmura.node.host.limits import processor
+from murmura.node.run.new_own import OwnData
+
+BOUNDS: Final = {
+    "loss_ratio_to_honest_only": 1.03,
+    "honest_rejected_share": 0.01,
+    "honest_banned": 0,
+    "defence_time_ratio": 1.08,
+    "defence_loss_ratio": 1.005,
+}
+WORST: Final = ("little_is_enough_2", "noisy_sums", "combined")
+"""The attacks that left the most damage in a run with `--all`."""
+_GROUPS: Final = ((5, 3), (3, 1))
+_LENGTHS: Final = 20
+"""A baseline's length is rounded up to a multiple of 1/20 of the run, which favours the baseline."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument_group("default runs").add_argument
+    add("--defaults", action="store_true", help="attack a transformer run from `murmura new`")
+    add("--all", action="store_true", help="every attack, instead of the three worst")
+    add("--only", action="append", choices=ATTACKS, help="this attack; may be repeated")
+    add("--data", type=Path, default=SHAKESPEARE, help="a text of at least 1 MB")
+    add("--tokens", type=int, default=600_000)
+
+
+def main(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
+    if not options.data.exists():
+        parser.error("pass a text of at least 1 MB with --data")
+    started_s, cores = time.monotonic(), len(os.sched_getaffinity(0))
+    attacks = options.only or (ATTACKS if options.all else WORST)
+    with ProcessPoolExecutor(cores, multiprocessing.get_context("spawn")) as pool:
+        figures = Figures(pool, options.data, options.tokens)
+        clean = in_threads(figures.clean, map(sum, _GROUPS))
+        cases = [(attack, *group) for group in _GROUPS for attack in attacks]
+        attacked = in_threads(lambda case: figures.attacked(*case), cases)
+        own_texts = figures.own_texts()
+    rows = [*clean, *attacked, own_texts]
+    report = {key: max(row[key] for row in rows if key in row) for key in BOUNDS}
+    broken = [key for key, bound in BOUNDS.items() if not report[key] <= bound]
+    report |= {"attacks": attacked, "without_attackers": clean, "own_texts": own_texts}
+    report |= {"bounds_broken": broken, "seconds": round(time.monotonic() - started_s)}
+    print(json.dumps(report | processor(), indent=None if options.json else 2))
+    return int(bool(broken))
+
+
+class Figures:
+    """Each public method returns one row of the report, and may run in its own thread."""
+
+    def __init__(self, pool: Executor, data: Path, tokens: int) -> None:
+        self._pool, self._tokens = pool, tokens
+        self._run = parsed(new_file(data, SMALL, tokens=tokens))
+        self._started: dict[str, Future[Outcome]] = {}
+        self._lock = Lock()
+
+    def clean(self, peers: int) -> dict[str, Any]:
+        defended, plain = self._both(Trial(run=self._run, honest=peers))
+        ratios = defended.seconds / plain.seconds, defended.cpu_ratio / plain.cpu_ratio
+        return {
+            "peers": peers,
+            "loss": round(defended.loss, 4),
+            "defence_loss_ratio": round(defended.loss / plain.loss, 4),
+            "defence_time_ratio": round(max(ratios), 3),
+            "virtual_time_ratio": round(ratios[0], 3),
+            "cpu_time_ratio": round(ratios[1], 3),
+        } | _fairness(defended, attacked=False)
+
+    def attacked(self, attack: str, honest: int, malicious: int) -> dict[str, Any]:
+        trial = Trial(run=self._run, honest=honest, malicious=malicious, attack=attack)
+        defended, plain = self._both(trial)
+        run, length = self._run, min(1.0, math.ceil(defended.honest_share * _LENGTHS) / _LENGTHS)
+        shorter = single(run, batch=run.training.batch, lr=run.optimizer.lr, length=length)
+        alone = self._train(Trial(run=replace(shorter, table=run.table), honest=honest))
+        row = {
+            "attack": attack,
+            "malicious": f"{malicious} of {honest + malicious}",
+            "loss_ratio_to_honest_only": round(defended.loss / alone.loss, 4),
+            "loss": round(defended.loss, 4),
+            "loss_honest_only": round(alone.loss, 4),
+            "loss_undefended": round(plain.loss, 4) if math.isfinite(plain.loss) else None,
+            "honest_token_share": round(defended.honest_share, 3),
+            "honest_token_share_undefended": round(plain.honest_share, 3),
+            "rounds_rejected": defended.rejected,
+            "attackers_suspended": defended.attackers_suspended,
+        } | _fairness(defended, attacked=True)
+        print(row, file=sys.stderr)
+        return row
+
+    def own_texts(self) -> dict[str, Any]:
+        with tempfile.TemporaryDirectory() as folder:
+            texts = read_texts(())
+            paths = [write_dataset(Path(folder, name), {name: texts[name]}) for name in texts]
+            size = {key: SMALL[key] for key in ("layers", "width", "heads")}
+            own = OwnData(members=len(paths))
+            run = parsed(new_file(paths[0], size, tokens=self._tokens // len(paths), own=own))
+            outcome = self._train(Trial(run=run, honest=len(paths), texts=tuple(map(str, paths))))
+        return {"peers": len(paths), "rounds": outcome.rounds} | _fairness(outcome, attacked=False)
+
+    def _both(self, trial: Trial) -> list[Outcome]:
+        return in_threads(self._train, (trial, replace(trial, defended=False)))
+
+    def _train(self, trial: Trial) -> Outcome:
+        with self._lock:
+            if repr(trial) not in self._started:
+                self._started[repr(trial)] = self._pool.submit(train, trial)
+        return self._started[repr(trial)].result()
+
+
+def _fairness(outcome: Outcome, *, attacked: bool) -> dict[str, Any]:
+    """The honest work of a rejected round is used in its repetition. Without attackers it counts as rejected."""
+    rejected = 0.0 if attacked else outcome.rejected / outcome.rounds
+    return {
+        "honest_rejected_share": round(outcome.honest_refused_share + rejected, 4),
+        "honest_banned": outcome.honest_blamed,
+    }

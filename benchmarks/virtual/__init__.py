@@ -1,0 +1,1 @@
+"""The real peers of a collective run in one process, on simulated machines and links."""

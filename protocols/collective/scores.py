@@ -1,0 +1,204 @@
+"""Thresholds for updates, shards and means. docs/security.md explains the tests.
+
+A size is the root mean square of a vector's elements.
+"""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from murmura.protocols.ids import PeerID
+
+SIZE_RATIO_MAX: Final = 8.0
+"""Honest updates of equal work differ by a factor of 2 or less."""
+SMALL_CHANGE: Final = 0.1
+"""No update is too large below this share of the parameters' size, whatever the learning rates."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scale:
+    """What one peer knows about the size of honest updates."""
+
+    own: float
+    """Its update in this round."""
+    recent: float
+    """Its largest in recent rounds; 0 before the first."""
+    parameters: float
+
+    def limit(self, usual: float) -> float:
+        if not usual:
+            return math.inf
+        return max(SIZE_RATIO_MAX * usual, SMALL_CHANGE * self.parameters)
+
+    def update_limits(self, sizes: Sequence[float], work: Sequence[float], own: int) -> list[float]:
+        """Return the largest acceptable size of each member's update, given all of them.
+
+        Each is compared with the median of the others, with an allowance for having done more work.
+        """
+        limits = []
+        for member, done in enumerate(work):
+            floor = self.recent if member == own else max(self.recent, self.own)
+            others = [
+                max(size, floor) * max(1.0, done / work[other])
+                for other, size in enumerate(sizes)
+                if other != member and work[other]
+            ]
+            # A single other member is no measure of our own update.
+            is_known = others and (floor or len(others) > 1)
+            limits.append(
+                self.limit(statistics.median_high(others) if is_known else floor * max(1.0, done))
+            )
+        return limits
+
+    def shard_limit(self, own_size: float, work: Sequence[float], own: int) -> float:
+        """Return the largest acceptable size of a shard of the mean, given our update's there."""
+        usual = max(self.recent, self.own, own_size if work[own] else 0.0)
+        return self.limit(usual * max(1.0, max(work) / max(1.0, work[own])))
+
+
+@dataclass(frozen=True, slots=True)
+class Margin:
+    """How much a loss may rise."""
+
+    nats: float
+    share: float
+
+    def is_exceeded(self, before: float, after: float) -> bool:
+        return math.isfinite(before) and not after <= before * (1 + self.share) + self.nats
+
+
+SAME_DATA: Final = Margin(0.05, 0.02)
+OTHER_DATA: Final = Margin(1.0, 0.5)
+"""Work on other data may raise a member's loss considerably, most of all after it trained alone."""
+STATE_MARGIN: Final = Margin(0.25, 0.1)
+STATE_RATIO_MAX: Final = 100.0
+"""The size of a fetched state's parameters and momentum, over the limit of one update."""
+
+_TESTED_SHARE: Final = 1 / 16
+"""Of a round's samples. A forward pass costs a third of a step, so this adds about 2%."""
+
+
+def probe_rows(samples: float, batch: int) -> int:
+    """Return how many samples test the mean of a round in which a peer trained so many."""
+    return max(1, min(batch, int(samples * _TESTED_SHARE)))
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The inner products of a member's vector and our update, in the same range."""
+
+    square: float
+    own_square: float
+    product: float
+    rounds: float = 1.0
+    """That both are summed over. Noise cancels in a sum, so its cosine rises with their number."""
+
+    @property
+    def cosine(self) -> float:
+        return self.product / (math.sqrt(self.square * self.own_square) or 1.0)
+
+
+class Noise:
+    """How much the cosine between two honest updates varies. Small or converged models have more."""
+
+    def __init__(self) -> None:
+        self.deviation = _COSINE_NOISE
+        self._cosines: Mapping[PeerID, float] = {}
+
+    def observe(self, cosines: Mapping[PeerID, float]) -> None:
+        earlier, self._cosines = self._cosines, cosines
+        if changes := [
+            abs(now - earlier[peer]) for peer, now in cosines.items() if peer in earlier
+        ]:
+            self.deviation += (statistics.median_high(changes) - self.deviation) / 8
+
+
+_LENGTH_RATIO_MAX: Final = 1.4
+_COSINE_NOISE: Final = 0.05
+_DEVIATIONS: Final = 6
+_SUPPORT_MIN: Final = 0.6
+_SUPPORT_MAX: Final = 4.0
+
+# The next two tests assume the same data everywhere. Each returns a score by member: above 1 is
+# a fault, and above `CLEAR` a reason to reject the mean.
+CLEAR: Final = 2.0
+OWN_SHARD: Final = 0.75
+"""A peer looks for the cause of its own shard's score before others would count a fault."""
+SUMMED_LIKENESS: Final = 0.8
+"""Summed shards keep the bias of updates that their owner has since begun to ignore."""
+
+
+def update_scores(
+    updates: Mapping[int, Comparison], work: Sequence[float], noise: float
+) -> dict[int, float]:
+    """Find updates whose length and direction, relative to ours, are unlike those of most.
+
+    Length alone means little: an optimizer with a new state takes longer steps than an old one.
+    """
+    known = {index: item for index, item in updates.items() if item.own_square}
+    if len(known) < 2:
+        return {}
+    lengths = {i: math.sqrt(c.square / c.own_square) for i, c in known.items()}
+    cosines = {i: c.cosine for i, c in known.items()}
+    length = max(1.0, statistics.median_high([1.0, *lengths.values()]))
+    scores = {}
+    for index in known:
+        longer = lengths[index] / length / max(_LENGTH_RATIO_MAX, 1 + _DEVIATIONS * noise)
+        rounds = known[index].rounds
+        alike = [cosines[i] for i in known if abs(known[i].rounds - rounds) <= rounds / 5]
+        if 2 * len(alike) <= len(known):
+            scores[index] = longer
+            continue
+        cosine = statistics.median_high(alike)
+        # Less work gives a noisier direction.
+        tolerance = (1.2 - 0.5 * work[index] / max(work)) * max(0.0, cosine) + _COSINE_NOISE
+        opposed = (cosine - cosines[index]) / max(tolerance, _DEVIATIONS * noise)
+        is_empty = not lengths[index] and statistics.median_high(lengths.values())
+        scores[index] = max(
+            min(longer, 4 * opposed),
+            longer / 2,
+            opposed if cosine > _COSINE_NOISE else 0.0,
+            math.inf if is_empty else 0.0,
+        )
+    return scores
+
+
+def shard_scores(
+    shards: Mapping[int, Comparison], likeness: float, noise: float
+) -> dict[int, float]:
+    """Find shards that are not a mean of updates like ours.
+
+    For a mean m of interchangeable updates, the support <m, u> / <m, m> by any one of them is about
+    1, whatever their number and noise. Anything that is added to m lowers it.
+
+    Args:
+      likeness: 1 if the members did as much work as we did, and less otherwise.
+    """
+    supports = {i: c.product / (c.square or 1.0) for i, c in shards.items() if c.own_square}
+    if len(supports) < 3 or (usual := statistics.median_high(supports.values())) <= 0:
+        return {}
+    tolerance = max(1 - _SUPPORT_MIN, _DEVIATIONS * noise) * (3 - 2 * likeness)
+    return {
+        index: max(
+            (1 - support / min(1.0, usual)) / tolerance, likeness * support / usual / _SUPPORT_MAX
+        )
+        for index, support in supports.items()
+    }
+
+
+def dominant(pulls: Mapping[int, float]) -> list[int]:
+    """Return the updates that explain a bad shard, given each one's inner product with it."""
+    usual = abs(statistics.median_low(pulls.values()))
+    return [index for index, pull in pulls.items() if pull > 1.5 * usual]
+
+
+def worst(rises: Sequence[float]) -> list[int]:
+    """Return the vectors that raise the loss far more than most do."""
+    if len(rises) < 2:
+        return []
+    limit = 3 * max(0.0, statistics.median_low(rises)) + SAME_DATA.nats / 2
+    return [index for index, rise in enumerate(rises) if rise > limit]

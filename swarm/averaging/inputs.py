@@ -1,0 +1,82 @@
+"""The members' inputs to the shard that this peer sums: bounded, measured, and kept for scoring.
+
+Only a shard's owner computes its sum, so none of this needs agreement or changes the wire format.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+
+import torch
+from torch import Tensor
+
+from murmura.swarm.averaging.codecs import Codec
+from murmura.swarm.averaging.sketch import BUCKETS, Sketcher
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.hosting import spool
+
+
+class Inputs:
+    """Of one exchange. Sequences have an item for each member. Used on the codec thread.
+
+    Args:
+      weights: replace those that the members claim.
+      limits: takes the root mean square of each member's chunk, and returns the largest accepted.
+      keeps: keep the encoded chunks, for `chunks_of`.
+    """
+
+    def __init__(
+        self,
+        weights: Sequence[float],
+        limits: Callable[[Sequence[float]], Sequence[float]],
+        *,
+        keeps: bool,
+        sketcher: Sketcher | None = None,
+    ) -> None:
+        self.weights = weights
+        self.keeps = keeps
+        self._limits = limits
+        self._elements = 0
+        self._squares = [0.0] * len(weights)
+        self._sketcher = sketcher
+        self.sketches = torch.zeros(len(weights), BUCKETS if sketcher else 0)
+        self._kept: list[tuple[slice, Codec, Sequence[Sequence[WireTensor]]]] = []
+
+    def admit(self, start: int, vectors: Sequence[Tensor]) -> list[Tensor]:
+        """Return the members' values of one chunk, scaled down where they exceed their limits."""
+        elements, sizes = len(vectors[0]), [size_of(vector) for vector in vectors]
+        self._elements += elements
+        for member, size in enumerate(sizes):
+            self._squares[member] += elements * size * size
+        bounded = [
+            vector * (limit / size) if size > limit else vector
+            for vector, size, limit in zip(vectors, sizes, self._limits(sizes), strict=True)
+        ]
+        if self._sketcher is not None:
+            self.sketches += self._sketcher(start, torch.stack(bounded))
+        return bounded
+
+    def keep(self, span: slice, codec: Codec, chunks: Sequence[Sequence[WireTensor]]) -> None:
+        if self.keeps:
+            self._kept.append((span, codec, chunks))
+
+    def chunks_of(self, member: int) -> Iterator[tuple[slice, Tensor]]:
+        """Yield what another member sent, with its place in the vector."""
+        for span, codec, chunks in self._kept:
+            yield span, codec.decode(chunks[member], span.stop - span.start)
+
+    @property
+    def sizes(self) -> list[float]:
+        """The root mean square of each member's input, as it was sent."""
+        return [math.sqrt(square / max(1, self._elements)) for square in self._squares]
+
+
+def size_of(values: Tensor) -> float:
+    """Return the root mean square of a vector, even if its squares overflow float32."""
+    return math.hypot(*map(_norm, spool.blocks(values))) / math.sqrt(max(1, len(values)))
+
+
+def _norm(block: Tensor) -> float:
+    norm = float(torch.linalg.vector_norm(block))
+    return float(torch.linalg.vector_norm(block.double())) if math.isinf(norm) else norm

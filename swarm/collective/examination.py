@@ -1,0 +1,221 @@
+"""What one peer finds in one round: whether the mean is acceptable, and whose work is faulty.
+
+Sizes and directions are measured on the codec thread, and losses on the compute thread.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+import statistics
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective import scores
+from murmura.protocols.collective.claims import Claim
+from murmura.protocols.collective.scores import Scale, worst
+from murmura.protocols.collective.trust import (
+    FAMILIAR_ROUNDS,
+    FAULTS_MAX,
+    TRACKED_ROUNDS,
+    Fault,
+    Trust,
+)
+from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.all_reduce import Averaged
+from murmura.swarm.averaging.encoded import Vector
+from murmura.swarm.averaging.inputs import Inputs, size_of
+from murmura.swarm.averaging.parts import chunk_spans
+from murmura.swarm.averaging.sketch import BUCKETS, Sketcher
+from murmura.swarm.collective.drift import Drift, compare
+from murmura.swarm.collective.scoring import Scorer
+from murmura.swarm.hosting import spool
+
+_BIASED: Final = Fault("its updates are unlike the other members'")
+_MISMATCHED: Final = Fault("its sums do not match the updates", 0.5, of_sum=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Track:
+    """What is remembered of one fragment between rounds, if all members have the same data."""
+
+    sketcher: Sketcher
+    updates: Drift = field(default_factory=Drift)
+    shards: Drift = field(default_factory=Drift)
+    noise: scores.Noise = field(default_factory=scores.Noise)
+
+
+class Examination:
+    """Lasts from the start of a round until its mean is accepted or rejected.
+
+    Args:
+      update: this peer's, (size,).
+      claim_of: bounds what a member says of its work.
+    """
+
+    def __init__(
+        self,
+        me: PeerID,
+        fragment: int,
+        update: Tensor,
+        scale: Scale,
+        *,
+        claim_of: Callable[[Member], Claim],
+        trust: Trust,
+        track: Track | None,
+    ) -> None:
+        self._me, self._fragment, self._update = me, fragment, update
+        self._scale, self._claim_of = scale, claim_of
+        self._ignored, self._distrusted, self._track = trust.ignored, trust.distrusted, track
+        self._tracked, self._familiar = map(trust.known_for, (TRACKED_ROUNDS, FAMILIAR_ROUNDS))
+        self.faults: dict[PeerID, Fault] = {}
+        """May include this peer."""
+        self.objection = ""
+        """Why this peer rejects the mean; empty if it accepts it."""
+        self.is_suspect = False
+        """The mean has clearly faulty work in it, even if it does no measurable harm."""
+
+    def inputs(self, members: Sequence[Member]) -> Inputs:
+        """Return the bounds on our shard in an exchange among these members."""
+        claims = [self._claim_of(member) for member in members]
+        own = [member.peer for member in members].index(self._me)
+        trusted = [float(member.peer not in self._ignored) for member in members]
+        weights = [claim.weight * counts for claim, counts in zip(claims, trusted, strict=True)]
+        limits = functools.partial(self._scale.update_limits, work=self._work(members), own=own)
+        keeps = len(members) > 2  # in a pair, every fault is the other member's
+        sketcher = self._track.sketcher if self._track and keeps else None
+        return Inputs(weights if any(weights) else trusted, limits, keeps=keeps, sketcher=sketcher)
+
+    def measure(self, averaged: Averaged) -> None:
+        """Compare the updates and the shards of the mean with our own update."""
+        group, members = averaged.group, averaged.members
+        if self._me not in group:
+            work = self._work((*members, Member(self._me, 1.0, 0.0)))
+            self._bound_shards(averaged, work, len(group))
+            return
+        work, own = self._work(members), group.index(self._me)
+        self._bound_shards(averaged, work, own)
+        if averaged.inputs is not None:
+            self._bound_updates(group, averaged.inputs, work, own)
+        if self._track and len(group) > 2 and work[own] and not self.objection:
+            self._compare_shards(averaged, self._track, work, own)
+            if averaged.inputs is not None:
+                self._compare_updates(members, averaged.inputs, self._track, own)
+
+    def test(self, averaged: Averaged, scorer: Scorer, rows: int) -> None:
+        harm = scorer.test(self._fragment, averaged.vector, self._update, rows)
+        if harm.own:
+            self.faults[self._me] = Fault("its update raises the loss", FAULTS_MAX)
+        if harm.mean:
+            self.objection = "the mean raises the loss"
+
+    def attribute(self, averaged: Averaged, scorer: Scorer) -> dict[PeerID, Fault]:
+        """Return further faults, by scoring each shard of the mean and each input to our own."""
+        group, inputs = averaged.group, averaged.inputs
+        others = [i for i, peer in enumerate(group) if peer != self._me] if inputs else []
+        others = [i for i in others if group[i] not in self._distrusted]
+        updates = [_chunks(averaged.vector, span) for span in averaged.shards]
+        updates += map(inputs.chunks_of, others) if inputs else ()
+        rises = scorer.rises(self._fragment, updates)
+        owners = {group[index] for index in worst(rises[: len(group)])} - self.faults.keys()
+        senders = {group[others[index]] for index in worst(rises[len(group) :])}
+        return dict.fromkeys(owners, Fault("its sum raises the loss", of_sum=True)) | dict.fromkeys(
+            senders, Fault("its update raises the loss", FAULTS_MAX)
+        )
+
+    def _work(self, members: Sequence[Member]) -> list[float]:
+        return [
+            self._claim_of(member).work if member.peer != self._me or self._scale.own else 0.0
+            for member in members
+        ]
+
+    def _bound_shards(self, averaged: Averaged, work: Sequence[float], own: int) -> None:
+        for index, shard in enumerate(averaged.shards):
+            size = _size(averaged.vector, shard)
+            if size <= self._scale.shard_limit(0.0, work, own):
+                continue
+            score = size / self._scale.shard_limit(_size(self._update, shard), work, own)
+            if score > 1 and index != own:
+                self.faults[averaged.group[index]] = Fault("its sum is far too large", of_sum=True)
+            if score > scores.CLEAR:
+                self.objection = "the mean is far too large"
+
+    def _bound_updates(
+        self, group: Sequence[PeerID], inputs: Inputs, work: Sequence[float], own: int
+    ) -> None:
+        limits = self._scale.update_limits(inputs.sizes, work, own)
+        for peer, size, limit, done in zip(group, inputs.sizes, limits, work, strict=True):
+            if done and size > limit:
+                self.faults[peer] = Fault("its update is far too large", FAULTS_MAX)
+                if peer not in self._distrusted:
+                    self.objection = "an update is far too large"
+
+    def _compare_shards(
+        self, averaged: Averaged, track: Track, work: Sequence[float], own: int
+    ) -> None:
+        pairs = torch.zeros(len(work), 2, BUCKETS)
+        for pair, shard in zip(pairs, averaged.shards, strict=True):
+            for span, values in _chunks(averaged.vector, shard):
+                pair.add_(track.sketcher(span.start, torch.stack([values, self._update[span]])))
+                spool.release(self._update[span])
+        group, likeness = (
+            averaged.group,
+            min(work[own] / max(work), statistics.median_high(filter(None, work)) / work[own]),
+        )
+        now = scores.shard_scores(compare(pairs), likeness, track.noise.deviation)
+        summed = track.shards.add(self._tracked_of(group), pairs)
+        for scored in (
+            now,
+            scores.shard_scores(summed, scores.SUMMED_LIKENESS * likeness, track.noise.deviation),
+        ):
+            self._record(group, scored, _MISMATCHED)
+        if now.get(own, 0.0) > scores.OWN_SHARD and averaged.inputs is not None:
+            pulls = (averaged.inputs.sketches @ pairs[own, 0]).tolist()
+            sources = scores.dominant({i: pull for i, pull in enumerate(pulls) if work[i]})
+            self._record(group, dict.fromkeys(sources, scores.CLEAR), _BIASED)
+
+    def _compare_updates(
+        self, members: Sequence[Member], inputs: Inputs, track: Track, own: int
+    ) -> None:
+        group, claims = [member.peer for member in members], list(map(self._claim_of, members))
+        work = [claim.work for claim in claims]
+        factors = torch.tensor(
+            [[1 / c.allowance(claims[own]), 1.0] if c.work else [0.0, 0.0] for c in claims]
+        )
+        pairs = torch.stack([inputs.sketches, inputs.sketches[own].expand(len(group), -1)], dim=1)
+        pairs *= factors[:, :, None]
+        now, summed = (
+            {index: item for index, item in found.items() if index != own and work[index]}
+            for found in (compare(pairs), track.updates.add(self._tracked_of(group), pairs))
+        )
+        track.noise.observe({group[index]: item.cosine for index, item in now.items()})
+        for found in (now, summed):
+            self._record(group, scores.update_scores(found, work, track.noise.deviation), _BIASED)
+
+    def _tracked_of(self, group: Sequence[PeerID]) -> dict[int, PeerID]:
+        return {index: peer for index, peer in enumerate(group) if peer in self._tracked}
+
+    def _record(self, group: Sequence[PeerID], scored: Mapping[int, float], fault: Fault) -> None:
+        for index, found in scored.items():
+            peer = group[index]
+            is_familiar = self._familiar.issuperset(group if fault.of_sum else [peer])
+            score = found if is_familiar else found / scores.CLEAR
+            if score > 1 and peer != self._me:
+                count = 1.0 if score > scores.CLEAR else fault.count
+                if peer not in self.faults or self.faults[peer].count <= count:
+                    self.faults[peer] = replace(fault, count=count)
+                self.is_suspect |= score > scores.CLEAR and peer not in self._distrusted
+
+
+def _size(vector: Vector, shard: slice) -> float:
+    square = sum(len(values) * size_of(values) ** 2 for _, values in _chunks(vector, shard))
+    return math.sqrt(square / max(1, shard.stop - shard.start))
+
+
+def _chunks(vector: Vector, shard: slice) -> Iterator[tuple[slice, Tensor]]:
+    return ((span, vector[span]) for span in chunk_spans(shard, spool.BLOCK_ELEMENTS))

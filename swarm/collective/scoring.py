@@ -1,0 +1,103 @@
+"""Loss tests on a peer's own training data. Everything here runs on the compute thread.
+
+A mean is tested as the plain average of the members' models, without outer rate or momentum.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.collective.scores import OTHER_DATA, Margin
+from murmura.swarm.averaging.encoded import Vector
+from murmura.swarm.collective.holder import Holder
+from murmura.swarm.hosting import spool
+from murmura.swarm.learner.batch import Batch
+
+_PROBE_ROUNDS: Final = 16
+"""A probe is reused for this many rounds, so a test usually takes a single forward pass."""
+_BATCHES_MAX: Final = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Harm:
+    """Which vectors raise the loss beyond the margin."""
+
+    mean: bool = False
+    own: bool = False
+
+
+class Scorer:
+    def __init__(self, holder: Holder, margin: Margin, rng: random.Random) -> None:
+        self._holder = holder
+        self._margin = margin
+        self._next_batch = rng.randrange(_BATCHES_MAX)
+        self._probe: Batch | None = None
+        self._probe_rounds = 0
+        self._probe_loss = math.inf
+        """The lowest on the probe so far."""
+
+    def test(self, fragment: int, mean: Vector, own: Tensor, rows: int) -> Harm:
+        """Test a mean on a few rows, and confirm a rise in loss on a whole new batch."""
+        if self._probe is None or self._probe_rounds >= _PROBE_ROUNDS:
+            batch = self._new_batch()
+            self._probe, self._probe_rounds = replace(batch, x=batch.x[:rows], y=batch.y[:rows]), 0
+            self._probe_loss = self._loss(self._holder.outer.parameters, self._probe)
+        self._probe_rounds += 1
+        loss = self._loss(self._stepped(fragment, mean), self._probe)
+        if not self._margin.is_exceeded(self._probe_loss, loss):
+            self._probe_loss = min(self._probe_loss, loss)
+            return Harm()
+        self._probe, batch = None, self._new_batch()
+        before = self._loss(self._holder.outer.parameters, batch)
+        after = self._loss(self._stepped(fragment, mean), batch)
+        if not self._margin.is_exceeded(before, after):
+            return Harm()
+        # A loss spike that our own training shows as well is nobody's fault.
+        alone = self._loss(self._stepped(fragment, own), batch)
+        is_ours = OTHER_DATA.is_exceeded(before, alone) and alone >= after
+        return Harm(mean=is_ours or not after <= alone + self._margin.nats, own=is_ours)
+
+    def rises(
+        self, fragment: int, updates: Iterable[Iterable[tuple[slice, Tensor]]]
+    ) -> list[float]:
+        """Return the rise in loss from each partial update alone, on one batch."""
+        batch = self._new_batch()
+        before = self._loss(self._holder.outer.parameters, batch)
+        return [self._loss(self._moved(fragment, chunks), batch) - before for chunks in updates]
+
+    def is_worse(self, fragment: int, parameters: Tensor, margin: Margin) -> bool:
+        """Tell whether other parameters of a fragment have a clearly higher loss than ours."""
+        outer, batch = self._holder.outer, self._new_batch()
+        candidate = spool.clone(outer.parameters, None)
+        for span in outer.fragments.spans(fragment):
+            outer.fragments.scatter(parameters[span], fragment, candidate, span)
+            spool.release(parameters[span])
+        return margin.is_exceeded(self._loss(outer.parameters, batch), self._loss(candidate, batch))
+
+    def _stepped(self, fragment: int, update: Vector) -> Tensor:
+        spans = self._holder.fragments.spans(fragment)
+        return self._moved(fragment, ((span, update[span]) for span in spans))
+
+    @torch.no_grad()
+    def _moved(self, fragment: int, chunks: Iterable[tuple[slice, Tensor]]) -> Tensor:
+        """Return the outer parameters minus an update. Between steps, this takes the gradient's memory."""
+        fragments, moved = self._holder.fragments, spool.clone(self._holder.outer.parameters, None)
+        for span, values in chunks:
+            fragments.scatter(fragments.read(moved, fragment, span) - values, fragment, moved, span)
+            spool.release(values)
+        return moved
+
+    def _new_batch(self) -> Batch:
+        self._next_batch += 1
+        return self._holder.learner.batches(self._next_batch)
+
+    def _loss(self, parameters: Tensor, batch: Batch) -> float:
+        loss = self._holder.learner.score(parameters, batch)
+        return loss if math.isfinite(loss) else math.inf

@@ -1,0 +1,279 @@
+"""Tests each mean and each fetched state before it is applied, and runs the members' vote.
+
+    updates -> bounded sums -> examination -> vote -> applied, or rejected and attributed
+
+The decisions are in `protocols.collective`: `scores`, `votes` and `trust`.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import random
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective.claims import Claim
+from murmura.protocols.collective.events import BeginRound, FetchState
+from murmura.protocols.collective.scores import (
+    OTHER_DATA,
+    SAME_DATA,
+    STATE_MARGIN,
+    STATE_RATIO_MAX,
+    Scale,
+    probe_rows,
+)
+from murmura.protocols.collective.trust import FAULTS_MAX, Trust
+from murmura.protocols.collective.votes import Tally, Vote, VoteWanted, decode_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import ScriptDataSpec, TextSpec
+from murmura.protocols.schema import encode
+from murmura.swarm.averaging.all_reduce import Averaged, Averager
+from murmura.swarm.averaging.inputs import size_of
+from murmura.swarm.averaging.sketch import Sketcher
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.collective.examination import Examination, Track
+from murmura.swarm.collective.holder import Holder
+from murmura.swarm.collective.info import OUTER
+from murmura.swarm.collective.scoring import Scorer
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+
+log = logging.getLogger(__name__)
+
+VOTES_SERVICE: Final = "votes"
+_VOTE_S: Final = 30.0
+_PATIENCE: Final = 4
+"""Beyond `_VOTE_S`, a vote may take this many times as long as our own round did."""
+_SIZES_KEPT: Final = 32
+_BALLOTS_KEPT: Final = 3
+
+
+class MeanRejectedError(Exception):
+    """The round's mean must not be applied. `ours`: this peer's own update is a cause."""
+
+    def __init__(self, reason: str, *, ours: bool) -> None:
+        super().__init__(reason)
+        self.ours = ours
+
+
+@dataclass(slots=True)
+class _Ballot:
+    round: VoteWanted
+    vote: Vote = field(default_factory=Vote)
+    cast: trio.Event = field(default_factory=trio.Event)
+    decided: trio.Event = field(default_factory=trio.Event)
+    asking: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+
+class Screening:
+    """One peer's defences in a run that is not verified.
+
+    Args:
+      start: runs a task in the background.
+      changed: called when `suspended` has changed.
+    """
+
+    def __init__(
+        self,
+        context: RunContext,
+        resources: Resources,
+        holder: Holder,
+        averager: Averager,
+        *,
+        start: Callable[..., None],
+        changed: Callable[[], None],
+    ) -> None:
+        self._me, self._resources = context.me, resources
+        self._holder, self._averager = holder, averager
+        self._start, self._changed = start, changed
+        self._batch = context.run.training.batch
+        self._same_data = isinstance(context.run.data, TextSpec)
+        self._scorer: Scorer | None = None
+        if not isinstance(context.run.data, ScriptDataSpec):  # only the script can compute its loss
+            rng = random.Random(context.rng.getrandbits(64))
+            self._scorer = Scorer(holder, SAME_DATA if self._same_data else OTHER_DATA, rng)
+        self._tracks: dict[int, Track] = {}
+        if self._same_data:
+            sketcher = Sketcher(context.rng.getrandbits(63))
+            self._tracks = {index: Track(sketcher) for index in range(len(holder.fragments))}
+        self._rejected_in_row = 0
+        self._sizes: dict[int, deque[float]] = defaultdict(lambda: deque(maxlen=_SIZES_KEPT))
+        """By fragment: of our updates in accepted rounds."""
+        self._ballots: dict[int, deque[_Ballot]] = defaultdict(deque)
+        self.trust = Trust(context.me)
+        self.suspended: frozenset[PeerID] = frozenset()
+        self.rejected = 0
+
+    async def screened(
+        self,
+        wanted: BeginRound,
+        update: Tensor,
+        average: Callable[[], Awaitable[Averaged]],
+        *,
+        samples: float,
+        claim_of: Callable[[Member], Claim],
+    ) -> Averaged:
+        """Return the result of `average` once it is accepted. Raises MeanRejectedError.
+
+        Args:
+          samples: the work in our update.
+        """
+        began_s, ballot = trio.current_time(), self._open_ballot(wanted)
+        codec, compute = self._resources.codec, self._resources.compute
+        try:
+            scale = await codec.run_own(self._scale, wanted.fragment, update if samples else None)
+            exam = Examination(
+                self._me, wanted.fragment, update, scale,
+                claim_of=claim_of, trust=self.trust, track=self._tracks.get(wanted.fragment),
+            )  # fmt: skip
+            with self._averager.bounding(f"{OUTER}/{wanted.fragment}", exam.inputs):
+                averaged = await average()
+            if not self._holder.version:
+                self.trust.began_with(averaged.group)
+            await codec.run_own(exam.measure, averaged)
+            # Attackers could make one honest member after another object, so this is limited.
+            if exam.is_suspect and self._rejected_in_row < FAULTS_MAX:
+                exam.objection = "the mean includes faulty work"
+            if self._scorer and not exam.objection:
+                rows = probe_rows(samples, self._batch)
+                await compute.run_own(exam.test, averaged, self._scorer, rows)
+            timeout_s = _VOTE_S + _PATIENCE * (trio.current_time() - began_s)
+            accepted = await self._decide(ballot, exam, averaged, timeout_s)
+        finally:
+            ballot.cast.set()
+            self._update_suspended()
+        self._rejected_in_row = 0 if accepted else self._rejected_in_row + 1
+        if not accepted:
+            self.rejected += 1
+            reason = exam.objection or "other members reject the mean"
+            raise MeanRejectedError(reason, ours=self._me in exam.faults)
+        if scale.own and self._me not in exam.faults:
+            self._sizes[wanted.fragment].append(scale.own)
+        return averaged
+
+    async def admits(self, wanted: FetchState, state: Mapping[str, Tensor]) -> bool:
+        """Tell whether a fetched state may replace ours. One that only its donor has is tested."""
+        if wanted.witnesses:
+            return True
+        fragment, scorer = wanted.fragment, self._scorer
+        is_bad = await self._resources.codec.run_own(self._is_oversized, fragment, state)
+        if not is_bad and scorer and self._same_data:
+            is_bad = await self._resources.compute.run_own(
+                scorer.is_worse, fragment, state["parameters"], STATE_MARGIN
+            )
+        elif not is_bad:  # a model of other data cannot be judged by our loss
+            is_bad = self.trust.is_on_probation(wanted.peer)
+        if is_bad:
+            self.trust.suspend(wanted.peer, "its model was refused")
+            self._update_suspended()
+        return not is_bad
+
+    def advanced(self) -> None:
+        self.trust.advanced()
+        self._update_suspended()
+
+    async def answer(self, incoming: Incoming) -> Answer:
+        """Answer a call of the service `votes`. A peer that was not in the round abstains."""
+        wanted = decode_untrusted(VoteWanted, incoming.message)
+        for ballot in reversed(self._ballots.get(wanted.fragment, deque())):
+            if ballot.round == wanted:
+                incoming.timeout.deadline = math.inf  # our own round's deadlines bound the wait
+                await ballot.cast.wait()
+                return Answer(encode(ballot.vote))
+        return Answer(encode(Vote()))
+
+    def suspects(self) -> list[dict[str, Any]]:
+        """Return a status row for each member whose work is not fully used."""
+        trust = self.trust
+        return [
+            {
+                "peer_id": str(peer),
+                "reason": trust.records[peer].reason,
+                "suspended_rounds": max(0, trust.records[peer].suspended_until - trust.rounds),
+            }
+            for peer in sorted(trust.suspended | trust.distrusted)
+        ]
+
+    # --- voting ---
+
+    def _open_ballot(self, wanted: BeginRound) -> _Ballot:
+        ballots = self._ballots[wanted.fragment]
+        if len(ballots) >= _BALLOTS_KEPT:
+            ballots.popleft().asking.cancel()
+        ballots.append(_Ballot(VoteWanted(wanted.fragment, wanted.version, wanted.line)))
+        return ballots[-1]
+
+    async def _decide(
+        self, ballot: _Ballot, exam: Examination, averaged: Averaged, timeout_s: float
+    ) -> bool:
+        trust, accepts = self.trust, not exam.objection
+        others = [peer for peer in averaged.group if peer != self._me]
+        is_ours = self._me in exam.faults  # then our update is no measure of the others'
+        trust.tested(others, {} if is_ours else exam.faults)
+        if len(others) == 1:  # neither of two can outvote the other
+            if not (accepts or is_ours or others[0] in trust.suspended):
+                trust.suspend(others[0], exam.objection)
+            return accepts
+        ballot.vote = trust.vote(accepts=accepts, group=others)
+        ballot.cast.set()
+        tally = trust.tally(accepts=accepts, group=others)
+        self._start(self._ask_all, ballot, tally, others, timeout_s)
+        await ballot.decided.wait()
+        if not tally.accepted and self._scorer and not is_ours:
+            found = await self._resources.compute.run_own(exam.attribute, averaged, self._scorer)
+            trust.tested((), found)
+        return bool(tally.accepted)
+
+    async def _ask_all(
+        self, ballot: _Ballot, tally: Tally, voters: list[PeerID], timeout_s: float
+    ) -> None:
+        """Continues after the decision, because the remaining votes may name members."""
+        with ballot.asking:
+            async with trio.open_nursery() as nursery:
+                for voter in voters:
+                    nursery.start_soon(self._ask, ballot, tally, voter, timeout_s)
+
+    async def _ask(self, ballot: _Ballot, tally: Tally, voter: PeerID, timeout_s: float) -> None:
+        caller, vote = self._resources.caller, Vote()
+        with suppress(*CALL_FAILURES):  # earlier releases do not have the service
+            answer = await caller.call(
+                voter, VOTES_SERVICE, encode(ballot.round), deadline_s=timeout_s
+            )
+            with caller.guard.blaming(voter):
+                vote = decode_untrusted(Vote, answer.message)
+        tally.count(voter, vote)
+        self.trust.heard(voter, vote)
+        self._update_suspended()
+        if tally.accepted is not None:
+            ballot.decided.set()
+
+    def _update_suspended(self) -> None:
+        before, self.suspended = self.suspended, self.trust.suspended
+        for peer in sorted(self.suspended - before):
+            log.warning(
+                "member suspended: peer=%s reason=%s", peer, self.trust.records[peer].reason
+            )
+        if self.suspended != before:
+            self._changed()
+
+    # --- on the codec thread ---
+
+    def _scale(self, fragment: int, update: Tensor | None = None) -> Scale:
+        return Scale(
+            own=0.0 if update is None else size_of(update),
+            recent=max(self._sizes[fragment], default=0.0),
+            parameters=size_of(self._holder.outer.parameters),
+        )
+
+    def _is_oversized(self, fragment: int, state: Mapping[str, Tensor]) -> bool:
+        scale = self._scale(fragment)
+        limit = STATE_RATIO_MAX * scale.limit(scale.recent)
+        return any(size_of(state[name]) > limit for name in self._holder.outer.vectors())

@@ -1,0 +1,45 @@
+"""The run that `murmura new` writes, with a model small enough for tests."""
+
+import random
+from dataclasses import replace
+
+from benchmarks.scaling.runs import new_file, parsed
+
+WORDS = [
+    "the",
+    "a",
+    "peer",
+    "model",
+    "round",
+    "trains",
+    "sends",
+    "keeps",
+    "every",
+    "slow",
+    "good",
+    "its",
+    "update",
+    "and",
+    "of",
+    "with",
+]
+
+
+def write_text(path, words=WORDS):
+    rng = random.Random(0)
+    lines = (" ".join(rng.choices(words, k=12)) + ".\n\n" for _ in range(1500))
+    path.write_text("".join(lines))
+    return path
+
+
+def small_run(folder, *, steps=160, own=None, **table):
+    size = {"layers": 1, "width": 32, "heads": 2}
+    text = new_file(
+        write_text(folder / "text.txt"), size, context=32, tokens=steps * 8 * 32, own=own
+    )
+    run = parsed(text)
+    return replace(
+        run,
+        table=replace(run.table, **table),
+        training=replace(run.training, evaluate_every=0, evaluation_samples=64),
+    )

@@ -1,0 +1,199 @@
+"""Real peers of a run that is not verified, with attackers among them, in virtual time."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+import trio
+
+from benchmarks.byzantine.malicious import ATTACKS, Attack, Conspiracy, noise, scaled
+from benchmarks.virtual.swarm import Machine, simulate
+from murmura.node.run.new_own import OwnData
+from murmura.protocols.collective.recipe import Cost
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
+from murmura.swarm.collective.screening import VOTES_SERVICE
+from tests.attacks.small_run import small_run, write_text
+
+pytestmark = pytest.mark.trio
+
+LEARNED = 1.1
+"""A loss on the small text. It starts at 5.5, and honest peers reach about 0.9."""
+EARLIER = RunSpec(
+    name="earlier",
+    mode="collective",
+    data=DigitsSpec(kind="digits", partitions=1),
+    model=MlpSpec(kind="mlp", layers=2, width=16),
+    training=TrainingSpec(batch=16, steps=100, evaluate_every=0),
+    optimizer=AdamWSpec(lr=1e-2, warmup_steps=0),
+    table=CollectiveSpec(local_steps=5, codec="e3m0", early_share=1.0),
+)
+"""A run file of an earlier release: a plain mean, and no recipe."""
+slow = pytest.mark.slow, pytest.mark.guard
+
+
+def attacked(run, attack, honest=3, malicious=1, defended=True):
+    """Return the honest nodes at the end, the attackers, and everybody who was ever named."""
+    conspiracy, named = Conspiracy(attack), set()
+
+    def prepare(role):
+        def apply(node):
+            node.peer.screening = node.peer.screening if defended else None
+            role(node)
+
+        return Machine(prepare=apply)
+
+    async def script(swarm):
+        roles = [conspiracy.watch] * honest + [conspiracy.corrupt] * malicious
+        nodes = await swarm.add(dict(enumerate(map(prepare, roles))))
+        while not all(node.peer.finished for node in nodes[:honest]):
+            await trio.sleep(0.1)
+            for node in nodes[:honest] if defended else ():
+                named.update(row["peer_id"] for row in node.peer.screening.suspects())
+        return nodes[:honest], {str(node.me) for node in nodes[honest:]}, named
+
+    torch.manual_seed(0)
+    table = replace(run.table, peers_to_start=honest + malicious)
+    return simulate(replace(run, table=table), script)
+
+
+def assert_one_model(nodes, below):
+    first = nodes[0].holder.outer
+    for node in nodes:
+        torch.testing.assert_close(node.holder.outer.vectors(), first.vectors(), rtol=0, atol=0)
+        assert not node.guard.faults()
+    assert nodes[0].loss < below
+
+
+GROSS = {
+    "scaled": ATTACKS["scaled"],
+    "noise": Attack(update=noise(1e20)),
+    "sums": ATTACKS["false_sums"],
+    "claims": Attack(update=scaled(-20), claims=True, votes=True),
+}
+
+
+@pytest.mark.parametrize("name", GROSS)
+@pytest.mark.parametrize("honest", [1, 2])
+def test_a_plain_mean_is_protected_too(name, honest):
+    nodes, attackers, named = attacked(EARLIER, GROSS[name], honest)
+    assert_one_model(nodes, below=0.6)
+    assert named == attackers
+
+
+@pytest.mark.parametrize("name", ["scaled", "sums", "claims"])
+def test_these_attacks_ruin_an_unprotected_run(name):
+    nodes, _, _ = attacked(EARLIER, replace(GROSS[name], rounds=range(4, 8)), 1, defended=False)
+    assert nodes[0].loss > 2
+
+
+@pytest.mark.parametrize("honest", [1, 2])
+def test_a_peer_that_fails_once_works_again(honest):
+    nodes, attackers, named = attacked(
+        EARLIER, Attack(update=scaled(-1000), rounds=range(3, 4)), honest
+    )
+    assert named == attackers <= set(map(str, nodes[0].peer.last_group))
+    assert_one_model(nodes, below=0.6)
+
+
+@pytest.mark.parametrize("peers", [2, 3])
+def test_a_diverged_peer_discards_its_work_and_takes_the_sound_model(peers):
+    async def script(swarm):
+        nodes = await swarm.add(dict.fromkeys(range(peers), Machine()))
+        await swarm.until(lambda: nodes[0].peer.core.step == 22)
+        nodes[0].learner.flat.detach().mul_(-1000)
+        await swarm.finish(nodes)
+        return nodes
+
+    nodes = simulate(replace(EARLIER, table=replace(EARLIER.table, peers_to_start=peers)), script)
+    assert [node.peer.core.rollbacks for node in nodes] == [1] + [0] * (peers - 1)
+    assert_one_model(nodes, below=0.6)
+
+
+def test_a_minority_cannot_reject_a_mean_or_suspend_anybody():
+    nodes, _, named = attacked(EARLIER, ATTACKS["false_votes"], honest=3, malicious=2)
+    assert not named
+    assert [node.peer.core.rounds for node in nodes] == [20] * 3
+
+
+def test_members_without_the_votes_service_delay_nobody():
+    def earlier_release(node):
+        node.peer.screening = None
+        assert VOTES_SERVICE not in node.peer.wire()
+
+    async def script(swarm):
+        old = Machine(prepare=earlier_release)
+        await swarm.finish(await swarm.add({0: Machine(), 1: old, 2: old}))
+        return swarm.nodes
+
+    run = replace(EARLIER, table=replace(EARLIER.table, peers_to_start=3))
+    assert_one_model(simulate(run, script, timeout_s=100), below=0.6)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=slow)
+        for name in (
+            "flipped",
+            "one_layer",
+            "little_is_enough_2",
+            "noisy_sums",
+            "false_claims",
+            "combined",
+        )
+    ],
+)
+def test_subtle_attackers_are_named_and_use_little_of_the_budget(tmp_path, name):
+    run = small_run(tmp_path)
+    assert run.table.aggregate == "clip"
+    nodes, attackers, named = attacked(run, ATTACKS[name])
+    assert_one_model(nodes, below=LEARNED)
+    assert named == attackers
+    if name != "one_layer":  # only one shard's owner sees it, and the rest is honest work
+        assert sum(nodes[0].accepted[node.me] for node in nodes) > 0.8 * 8 * run.training.steps
+
+
+def test_a_ruined_model_of_the_only_other_peer_is_not_adopted(tmp_path):
+    async def script(swarm):
+        sound, other = await swarm.add(dict.fromkeys(range(2), Machine()))
+        await swarm.until(lambda: sound.peer.core.rounds > 5)
+        other.peer.contacts_found(())  # it continues alone, and so gets ahead
+        other.learner.idles = True
+        other.holder.outer.parameters.normal_(std=0.3)
+        other.holder.take_outer(0)
+        await swarm.finish([sound])
+        return sound, other
+
+    sound, other = simulate(small_run(tmp_path, peers_to_start=2), script)
+    assert sound.peer.screening.trust.records[other.me].reason == "its model was refused"
+    assert sound.loss < LEARNED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["muon", "equal", "adamw", "own data"])
+def test_unequal_machines_latecomers_and_other_texts_keep_their_say(tmp_path, kind):
+    run, texts = small_run(tmp_path, steps=600, peers_to_start=3), [""] * 5
+    if kind == "adamw":
+        run = replace(
+            run, optimizer=AdamWSpec(lr=3e-3), table=replace(run.table, recipe="fine-tuning")
+        )
+    if kind == "own data":
+        run = small_run(tmp_path, own=OwnData(members=3))
+        other = write_text(tmp_path / "other.txt", ["模型", "训练", "数据", "1234", "{}"])
+        texts = [str(tmp_path / "text.txt")] * 4 + [str(other)]
+    costs = [Cost(0.01, 0.02), Cost(0.05), Cost(0.08, 0.01), Cost(0.05, 0.05), Cost(0.02)]
+    costs = [Cost(0.05)] * 5 if kind == "equal" else costs
+    machines = [Machine(cost=cost, data=text) for cost, text in zip(costs, texts, strict=True)]
+
+    async def script(swarm):
+        first, *_ = await swarm.add(dict(enumerate(machines[:3])))
+        await swarm.until(lambda: first.peer.core.step > run.training.steps / 5)
+        await swarm.add(dict(enumerate(machines[3:], 3)))
+        while not first.peer.finished:
+            await trio.sleep(0.1)
+            assert not any(node.peer.screening.suspects() for node in swarm.nodes)
+        assert not any(node.peer.screening.rejected for node in swarm.nodes)
+        assert len(first.peer.last_group) == 5
+
+    simulate(run, script)
