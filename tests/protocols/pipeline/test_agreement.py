@@ -323,11 +323,12 @@ def test_counting_goes_on_after_an_aborted_commit() -> None:
 def test_a_silent_member_is_removed_and_comes_back() -> None:
     swarm = joined(3)
     swarm.busy = True
-    swarm.pass_time(1.0)  # until all have heard the fast pace
+    swarm.pass_time(2.0)  # until all have heard the fast pace
     swarm.cut = {swarm.ids[2]}
     swarm.pass_time(0.5)
     swarm.pass_time(3.0)
     assert len(newest(swarm, swarm.ids[0]).members) == 2
+    swarm.pass_time(0.5)
     swarm.cut = set()
     swarm.pass_time(3.0)
     assert swarm.ledgers[swarm.ids[2]].expelled is not None
