@@ -32,14 +32,14 @@ _ROUND_TRIP_S: Final = 0.05
 
 def measure(folder: Path, source: Path, threads: int) -> dict[str, Any]:
     run, export = run_file(folder, source), folder / "export"
-    with finished_run(folder / "near", run, (0, 1, 1, 2), threads) as (client, hosts):
+    with finished_run(folder / "near", run, (0, 1, 2, 1), threads) as (client, hosts):
         client.ask("export", timeout_s=WAIT_S, path=str(export), dtype="float32")
         baseline, model = Baseline(export), _model_at(client, source)
         expected = baseline.answer()
         figures = _one_stream(model, baseline)
-        figures |= _failover(model, baseline.prompt, expected, hosts[1:3])
+        print(f"one stream: {figures}", file=sys.stderr)
+        figures |= _failover(model, baseline.prompt, expected, hosts)
         figures["four_streams"] = _streams(model, baseline, expected)
-    print(f"without added latency: {figures}", file=sys.stderr)
     with (
         open_links() as links,
         finished_run(folder / "far", run, range(STAGES), threads, links) as (client, _),
@@ -79,8 +79,12 @@ def _one_stream(model: LanguageModel, baseline: Baseline) -> dict[str, Any]:
 
 
 def _failover(
-    model: LanguageModel, prompt: list[int], expected: Answer, replicas: list[LocalNode]
+    model: LanguageModel, prompt: list[int], expected: Answer, hosts: list[LocalNode]
 ) -> dict[str, Any]:
+    # The leader fills empty stages first, whichever stage a node asks for.
+    stage = statistics.mode(figure(node, "stage") for node in hosts)
+    replicas = [node for node in hosts if figure(node, "stage") == stage]
+
     def kill() -> None:
         (computing,) = (node for node in replicas if figure(node, "generation_cache_bytes"))
         computing.kill()
@@ -88,6 +92,7 @@ def _failover(
     answer = through_stages(model, prompt, kill)
     return {
         "greedy_tokens_differing_after_kill": answer.differing(expected),
+        "killed_stage": stage,
         "failover_seconds": round(max(b - a for a, b in pairwise(answer.times_s)), 2),
     }
 
