@@ -172,8 +172,9 @@ class GenerationServer:
     ) -> Sequence[WireTensor]:
         shapes, sessions = self._shapes, served.sessions
         check_untrusted(tensors, shapes.inputs(call.stage, call.count), shapes.vocabulary)
-        size = served.size or await self._compute.run(served.decoder.measure, hosted)
-        served.size = size
+        if served.size is None:
+            served.size = await self._compute.run(served.decoder.measure, hosted)
+        size = served.size
         if call.position + call.count > size.context:
             raise Refusal("not-here", f"the model's context is {size.context} tokens")
         session = sessions.begin(peer, call, step=hosted.version, token_bytes=size.token_bytes)
