@@ -130,3 +130,27 @@ def _decode_untrusted(shape: type[T], message: Any) -> T:
         return decode(shape, message)
     except SchemaError as error:
         raise RemoteProtocolError(f"a malformed {shape.__name__}: {error}") from error
+
+
+class Retries:
+    """When to try hole punching again. Each attempt interrupts a working connection for seconds."""
+
+    _PAUSES_S: Final = (5.0, 30.0, 180.0)
+    _FORGET_S: Final = 30.0
+    """A shorter absence, such as an attempt or a relay's death, does not restart the schedule."""
+
+    def __init__(self) -> None:
+        self._peers: dict[PeerID, tuple[float, float, int]] = {}
+        """When each was last seen relayed and last tried, and how often."""
+
+    def due(self, now_s: float, relayed: Iterable[PeerID]) -> list[PeerID]:
+        """Return the peers to try now."""
+        found = []
+        for peer in sorted(relayed):
+            _, tried_s, tries = self._peers.get(peer, (now_s, now_s, 0))
+            if now_s >= tried_s + self._PAUSES_S[min(tries, len(self._PAUSES_S) - 1)]:
+                tried_s, tries = now_s, tries + 1
+                found.append(peer)
+            self._peers[peer] = now_s, tried_s, tries
+        self._peers = {p: s for p, s in self._peers.items() if now_s - s[0] < self._FORGET_S}
+        return found

@@ -19,6 +19,7 @@ from murmura.protocols.punching import (
     IntroduceRequest,
     PunchReply,
     PunchRequest,
+    Retries,
     addresses_at,
     begins,
     introduce_reply_untrusted,
@@ -37,9 +38,6 @@ QUIET_S: Final = 2.0
 """For calls under way to a relayed peer to be answered, before its connection is replaced."""
 LOOK_S: Final = 2.0
 """Between looks at who is relayed: one that could be dialled is of no use when its relay dies."""
-AGAIN_FIRST_S: Final = 5.0
-"""After a peer was first seen to be relayed; then at doubling intervals."""
-AGAIN_EVERY_S: Final = 180.0
 AT_ONCE: Final = 8
 """Peers that may have us dial somebody, together."""
 
@@ -59,22 +57,16 @@ class Punching:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Answer, and try again now and then, until cancelled."""
         self._node.network.introduce_by(self.introduce)
-        again: dict[PeerID, tuple[float, float]] = {}
-        """Who is relayed -> when it is tried, and the pause before that."""
+        retries = Retries()
         try:
             async with trio.open_nursery() as self._nursery:
                 task_status.started()
                 while True:
                     await trio.sleep(LOOK_S)
-                    relayed = sorted(self._node.network.relayed_peers())
-                    first = trio.current_time() + AGAIN_FIRST_S, AGAIN_FIRST_S
-                    again = {peer: again.get(peer, first) for peer in relayed}
-                    for peer, (at_s, pause_s) in again.items():
-                        if begins(self._node.peer_id, peer) and trio.current_time() >= at_s:
+                    relayed = self._node.network.relayed_peers()
+                    for peer in retries.due(trio.current_time(), relayed):
+                        if begins(self._node.peer_id, peer):
                             await self.try_again(peer)
-                            pause_s = min(2 * pause_s, AGAIN_EVERY_S)
-                            wait_s = pause_s * self._node.rng.uniform(0.8, 1.2)
-                            again[peer] = trio.current_time() + wait_s, pause_s
         finally:
             self._nursery = None
 

@@ -92,7 +92,7 @@ class Leader:
         self._beat_at_s = -math.inf
         self._ungreeted: set[PeerID] = set()
         """Admitted since the last tick. They expect the fast pace until a heartbeat tells them ours."""
-        self._trainers = Pulse(settings.silence_s)
+        self._trainers = Pulse(settings.silence_s, pulse.is_relayed)
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
         self._digest = b""

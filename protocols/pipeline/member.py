@@ -23,6 +23,7 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.ids import PeerID
+from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.pipeline.candidacy import Candidacy, inherited
 from murmura.protocols.pipeline.events import (
     Admitted,
@@ -121,6 +122,7 @@ class Ledger:
         fits: tuple[int, ...] = (),
         holds: HeldState | None = None,
         now_s: float = 0.0,
+        is_relayed: IsRelayed = nobody_is_relayed,
     ) -> None:
         self.me = me
         self.incarnation = incarnation
@@ -147,7 +149,7 @@ class Ledger:
         self.expelled: str | None = None
         self.waiting_because = ""
         self._rng = rng
-        self._pulse = Pulse(settings.silence_s)
+        self._pulse = Pulse(settings.silence_s, is_relayed)
         self._history = History()
         self._digest = b""
         self._promised = Ballot(0, me)

@@ -9,9 +9,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.links import IsRelayed, nobody_is_relayed
 
 PEERS_MAX: Final = 32768
 """Twice the members a run may have. Beyond it the longest silent are forgotten, so strangers cannot fill the table."""
+_RELAYED_SILENCES: Final = 4
+"""A relayed connection breaks with its relay, and for each attempt at hole punching. Waiting for the
+next one costs less than removing the member and admitting it again."""
 
 
 class Pulse:
@@ -21,9 +25,12 @@ class Pulse:
       silence_s: a peer not heard for this long is suspected.
     """
 
-    __slots__ = ("_down", "_heard_s", "_looked_s", "_pace", "silence_s")
+    __slots__ = ("_down", "_heard_s", "_looked_s", "_pace", "_relayed", "is_relayed", "silence_s")
 
-    def __init__(self, silence_s: float) -> None:
+    def __init__(self, silence_s: float, is_relayed: IsRelayed = nobody_is_relayed) -> None:
+        self.is_relayed = is_relayed
+        self._relayed: set[PeerID] = set()
+        """When they were last heard."""
         self.silence_s = silence_s
         self._pace = 1
         self._heard_s: dict[PeerID, float] = {}
@@ -45,12 +52,16 @@ class Pulse:
         self._heard_s.pop(peer, None)  # and in again as the newest
         self._heard_s[peer] = now_s
         self._down.discard(peer)
+        if self.is_relayed(peer):
+            self._relayed.add(peer)
+        else:
+            self._relayed.discard(peer)
         if len(self._heard_s) > PEERS_MAX:
             self.forget(next(iter(self._heard_s)))
 
     def down(self, peer: PeerID) -> None:
         """The transport lost the peer and could not reach it again: suspect it until it is heard."""
-        if peer in self._heard_s:
+        if peer in self._heard_s and peer not in self._relayed:
             self._down.add(peer)
 
     def __len__(self) -> int:
@@ -63,6 +74,7 @@ class Pulse:
 
     def forget(self, peer: PeerID) -> None:
         self._heard_s.pop(peer, None)
+        self._relayed.discard(peer)
         self._down.discard(peer)
 
     def look(self, now_s: float) -> None:
@@ -73,8 +85,9 @@ class Pulse:
 
     def suspects(self, now_s: float, peer: PeerID) -> bool:
         heard_s = self._heard_s.get(peer)
+        silences = max(self._pace, _RELAYED_SILENCES) if peer in self._relayed else self._pace
         return peer in self._down or (
-            heard_s is not None and now_s - heard_s > self.silence_s * self._pace
+            heard_s is not None and now_s - heard_s > self.silence_s * silences
         )
 
     def silence(self, now_s: float, peer: PeerID) -> float:

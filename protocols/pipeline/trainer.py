@@ -16,7 +16,7 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Send
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import IsRelayed
+from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.leases import first_generation
@@ -85,6 +85,7 @@ class Trainer:
         self.lead: PeerID | None = None
         self.routes: dict[int, Route] = {}
         self.paused = False
+        self.is_relayed: IsRelayed = nobody_is_relayed
         self._view = View(())
         self._record: Record | None = None
         self._seen = 0
@@ -140,6 +141,7 @@ class Trainer:
 
     def learn_links(self, is_relayed: IsRelayed) -> None:
         """Take peers that are reached through others for slower until they are measured."""
+        self.is_relayed = is_relayed
         for wiring in self._wirings:
             wiring.is_relayed = is_relayed
 
@@ -370,7 +372,7 @@ class Trainer:
             return []
         active = sum(1 for route in self.routes.values() if not route.finished)
         claimed = sum(claim.ids.bit_count() for claim in self._claims)
-        slots = 0 if self.paused else max(0, self._window.size - active - claimed)
+        slots = 0 if self.paused else max(0, self._in_flight_max() - active - claimed)
         if slots == 0 and not repeat:
             return []
         holding = mask_of(self.routes)
@@ -383,6 +385,12 @@ class Trainer:
             *effects,
             Send(self.lead, WorkWanted(self.step, slots, pack_ids(holding), self._seen)),
         ]
+
+    def _in_flight_max(self) -> int:
+        """Without replicas there is no better stage to wait for, so a short step starts all at once."""
+        if len(self._view) > self.settings.stages:
+            return self._window.size
+        return self._window.size_for(-(-self.settings.microbatches // self.settings.stages))
 
     def _evaluated(self, route: Route) -> Send:
         assert self.lead is not None

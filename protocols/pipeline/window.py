@@ -16,6 +16,9 @@ _WAITING_MAX: Final = 2.0
 _REMEMBERED: Final = 256
 """Microbatches among which the quickest shows how long the way is."""
 MOST: Final = 32
+_BURST_MAX: Final = 12
+_SHORT_S: Final = 5.0
+"""Round trips hardly matter to a microbatch that takes longer, and queued ones take memory."""
 
 
 class Window:
@@ -32,6 +35,11 @@ class Window:
     @property
     def size(self) -> int:
         return math.floor(self._size)
+
+    def size_for(self, share: int) -> int:
+        """Return the size that lets a trainer start its share of a step without waiting for further leases."""
+        is_short = min(self._took_s, default=math.inf) < _SHORT_S
+        return max(self.size, min(share, _BURST_MAX)) if is_short else self.size
 
     def took(self, seconds: float) -> None:
         """A microbatch is counted at all stages, so long after it was begun; of one that we only finished nothing is learned."""

@@ -628,6 +628,7 @@ class PipelinePeer:
             holds=holds,
             begins_with=begins_with,
             now_s=trio.current_time(),
+            is_relayed=lambda peer: peer != self.me and self.trainer.is_relayed(peer),
         )
 
     async def _found(self) -> None:

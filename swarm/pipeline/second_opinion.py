@@ -214,4 +214,4 @@ def _are_alike(one: Tensor | None, other: Tensor | None) -> bool:
     # The first token of a pretrained model can outweigh all others together.
     norms = one.norm(dim=-1).maximum(other.norm(dim=-1))
     far = (one - other).norm(dim=-1) > _FAR * norms.clamp(min=_SMALL_TOKEN * norms.mean())
-    return int(far.sum()) <= _FAR_TOKENS_MAX * far.numel()
+    return float(far.float().mean()) <= _FAR_TOKENS_MAX

@@ -19,7 +19,8 @@ from torch.nn.functional import pad
 _COLUMNS: Final = 251
 """A prime, so that a column of a weight matrix spreads over all of them."""
 _ROWS: Final = 2048
-"""Per block. Blocks share their weights, up to random signs."""
+"""Per block. Blocks share their weights, up to random factors with a mean square of 1. With signs
+alone, two huge elements could cancel by luck."""
 _BLOCK: Final = _ROWS * _COLUMNS
 _DRAWS: Final = 8
 
@@ -45,8 +46,9 @@ class Sketcher:
             row, column = divmod(offset, _COLUMNS)
             rows = pad(piece.to("cpu", torch.float32), (column, -start % _COLUMNS))
             rows = rows.view(-1, _COLUMNS)
-            signs = random.Random(self._seed + block).choices((-1.0, 1.0), k=_DRAWS)
-            total += torch.tensor(signs)[:, None] * (self._weights[:, row : row + len(rows)] @ rows)
+            rng = random.Random(self._seed + block)
+            factors = [[rng.choice((-1, 1)) * rng.uniform(0.5, 1.43)] for _ in range(_DRAWS)]
+            total += torch.tensor(factors) * (self._weights[:, row : row + len(rows)] @ rows)
         return total.view(-1)
 
     def of_parts(self, values: Tensor, parts: Sequence[slice], start: int = 0) -> Tensor:

@@ -8,6 +8,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.punching import (
     Ports,
     PunchRequest,
+    Retries,
     addresses_at,
     introduce_reply_untrusted,
     ports_of,
@@ -61,3 +62,10 @@ def test_nobody_is_sent_anywhere_but_to_an_ip_address_and_a_port(address: str) -
 def test_a_good_request_is_read_as_it_was_written() -> None:
     request = PunchRequest(peer=PEER, addresses=("/ip4/8.8.8.8/udp/1/quic-v1",), again=True)
     assert punch_request_untrusted(encode(request)) == request
+
+
+def test_retries_back_off_across_short_disconnections() -> None:
+    retries = Retries()
+    away = {*range(6, 10), *range(100, 110), *range(300, 400)}
+    tried = [now for now in range(420) if retries.due(now, [] if now in away else [PEER])]
+    assert tried == [5, 35, 215, 405]

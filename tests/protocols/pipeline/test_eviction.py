@@ -3,6 +3,7 @@
 import pytest
 
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.rejections import Rejection, outvoted
 from murmura.protocols.pipeline.stalls import StallClock
 from tests.protocols.pipeline.swarm import Swarm, peer_ids
@@ -49,3 +50,14 @@ def test_a_complaint_counts_once_and_only_after_ten_steps_without_progress():
     clock.counted(400, missing=2)
     complaints = [(1200, A), (1201, A), (1202, B), (2300, A), (2300, B)]
     assert [clock.upholds(*each) for each in complaints] == [False, True, False, False, True]
+
+
+def test_a_relayed_member_gets_time_to_find_another_relay():
+    relayed = {A}
+    pulse = Pulse(2.0, relayed.__contains__)
+    for peer in (A, B):
+        pulse.heard(0, peer)
+    relayed.clear()
+    for peer in (A, B):
+        pulse.down(peer)
+    assert [pulse.suspects(*each) for each in ((0, B), (7, A), (9, A))] == [True, False, True]

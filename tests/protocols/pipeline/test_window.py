@@ -40,3 +40,12 @@ def test_nothing_is_learned_from_what_others_had_begun() -> None:
     for _ in range(100):
         window.took(float("-inf"))
     assert window.size == 4
+
+
+@pytest.mark.parametrize(
+    ("way_s", "share", "size"), [(1, 8, 8), (1, 500, 12), (1, 2, 4), (60, 8, 4)]
+)
+def test_short_microbatches_start_together(way_s: float, share: int, size: int) -> None:
+    window = Window(4)
+    window.took(way_s)
+    assert window.size_for(share) == size

@@ -11,8 +11,16 @@ from typing import Final
 from tests.sim.engine.subject import Measured
 
 _CORES: Final = Path(__file__).parents[3] / "protocols" / "pipeline"
-_SHELL_ONLY: Final = ("__init__", "calls", "grants", "progress", "settings")
-"""Modules used by the shells alone: the wire form of calls, signatures, the table of the run file."""
+_SHELL_ONLY: Final = (
+    "__init__",
+    "calls",
+    "grants",
+    "progress",
+    "rejections",
+    "screening",
+    "settings",
+)
+"""Modules used by the shells alone: the wire form of calls, signatures, checks of tensors, the table of the run file."""
 _FROM_DISK: Final = ("companions", "muster", "lost_majority", "restart", "merge")
 """How a run goes on that has lost its members: `tests.sim.restart` walks through these."""
 
@@ -23,7 +31,16 @@ _LYING_LEADER: Final = (
 )
 _ONE_TERM: Final = "the run goes on from no disk here: see tests.sim.restart"
 _LARGE: Final = "progress is reported only in the seeds of test_large_stages"
+_REJECTING: Final = (
+    "gradients are rejected, and peers relayed, only in the seeds of test_rejections"
+)
 _EXCUSED: Final = {
+    "membership.Membership.accuse: for peer in sorted(recent.keys() & peers): yes": _REJECTING,
+    "reducers.Reducers.accused: for stage in {m.stage for m in self._view.members if is_rejection(hashes.get(m.peer, b''))}: yes": _REJECTING,
+    "reducing.Reducing.finished: if not is_rejection(event.gradient_hash): no": _REJECTING,
+    "pulse.Pulse.heard: if self.is_relayed(peer): yes": _REJECTING,
+    "stalls.StallClock.upholds: if trainer in self._upheld or now_s - self._advanced_s <= self.limit_s: no":
+        "lies end sooner here; tests/swarm/pipeline/test_faulty_replicas.py has one that lasts",
     "leader.Leader.progressed: if peer not in self._view or report.index != self._record.index: yes": _LARGE,
     "leader.Leader.progressed: if peer not in self._view or report.index != self._record.index: no": _LARGE,
     "leader.Leader.progressed: if self.phase is Phase.REDUCING: yes": _LARGE,
