@@ -5,6 +5,8 @@
     join, Swarm              join a run from a script, without a daemon
     Optimizer                wrap a torch optimizer so that its model is averaged with the peers'
     DiLoCo, Gossip           averaging strategies: the `[collective]` and `[gossip]` run-file tables
+    OuterMethod, BlockCodec  base classes for a new outer method and its compression
+    register_method          make an outer method available by name
     script_run               define a run for scripts that train the same model
     Server                   host a script's modules as experts
     RemoteMixtureOfExperts   an `nn.Module` whose experts run on other machines
@@ -42,14 +44,19 @@ if TYPE_CHECKING:
     from murmura.protocols.invite import Invite
     from murmura.protocols.invite import invite_from_text as read_invite
     from murmura.protocols.run import RunSpec
+    from murmura.swarm.averaging.codecs import BlockCodec
+    from murmura.swarm.collective.method import OuterMethod
+    from murmura.swarm.collective.methods import register_method
 
 __all__ = [
     "Attachment",
+    "BlockCodec",
     "DiLoCo",
     "Gossip",
     "Invite",
     "NodeError",
     "Optimizer",
+    "OuterMethod",
     "RemoteMixtureOfExperts",
     "RunSpec",
     "Server",
@@ -60,17 +67,20 @@ __all__ = [
     "load_model",
     "read_invite",
     "read_run_file",
+    "register_method",
     "script_run",
     "status_of",
 ]
 
 _WHERE = {
     "Attachment": ("murmura.node.script.attach", "Attachment"),
+    "BlockCodec": ("murmura.swarm.averaging.codecs", "BlockCodec"),
     "DiLoCo": ("murmura.protocols.collective.settings", "CollectiveSpec"),
     "Gossip": ("murmura.protocols.gossip.settings", "GossipSpec"),
     "Invite": ("murmura.protocols.invite", "Invite"),
     "NodeError": ("murmura.node.errors", "NodeError"),
     "Optimizer": ("murmura.node.script.optimizer", "Optimizer"),
+    "OuterMethod": ("murmura.swarm.collective.method", "OuterMethod"),
     "RemoteMixtureOfExperts": ("murmura.node.script.experts", "RemoteMixtureOfExperts"),
     "RunSpec": ("murmura.protocols.run", "RunSpec"),
     "Server": ("murmura.node.script.experts", "Server"),
@@ -82,6 +92,7 @@ _WHERE = {
     "load_model": ("murmura.node.run.model", "open_model"),
     "read_invite": ("murmura.protocols.invite", "invite_from_text"),
     "read_run_file": ("murmura.node.run.file", "read_run_file"),
+    "register_method": ("murmura.swarm.collective.methods", "register_method"),
     "script_run": ("murmura.node.script.optimizer", "script_run"),
     "status_of": ("murmura.node.light.ask", "status_of"),
 }

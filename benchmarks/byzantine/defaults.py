@@ -31,11 +31,11 @@ BOUNDS: Final = {
     "defence_time_ratio": 1.08,
     "defence_loss_ratio": 1.005,
 }
-WORST: Final = ("little_is_enough_2", "noisy_sums", "combined")
-"""The attacks that left the most damage in a run with `--all`."""
+WORST: Final = ("little_is_enough_1", "little_is_enough_2", "combined")
+"""Of the attacks that were measured, those that left the most damage."""
 _GROUPS: Final = ((5, 3), (3, 1))
-_LENGTHS: Final = 20
-"""A baseline's length is rounded up to a multiple of 1/20 of the run, which favours the baseline."""
+_LENGTHS: Final = 100
+"""A baseline's length is rounded up to whole percent of the run, which favours the baseline."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -12,10 +12,10 @@ from torch import Tensor
 
 from benchmarks.virtual.swarm import Node
 from murmura.protocols.averaging.events import StartExchange
+from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.plan import member_name, report_of, to_bytes
-from murmura.protocols.collective.votes import Vote, decode_untrusted
+from murmura.protocols.collective.votes import Vote
 from murmura.protocols.schema import encode
-from murmura.swarm.averaging.codecs import codec_of_means
 from murmura.swarm.averaging.exchange import Exchange, _hash
 from murmura.swarm.calls import Answer, Incoming
 
@@ -167,7 +167,7 @@ def _false_sum(
     honest(chunk, received)
     assert exchange._values is not None
     values = exchange._values[exchange._cut.chunks[exchange._mine][chunk]]
-    codec = codec_of_means(exchange._tools.codec)
+    codec = exchange._cut.mean_codec
     encoded = codec.encode(change(values).nan_to_num())
     values.copy_(codec.decode(encoded, len(values)))
     exchange._hashes[exchange._mine][chunk] = _hash(encoded)

@@ -158,7 +158,7 @@ class Swarm:
         resources = Resources(caller, cast("Any", learner.thread), cast("Any", VirtualThread()))
         averager = Averager(
             context.me, caller, resources.codec,
-            rng=rng, bandwidth=lambda: DIRECT_BYTES_PER_S, **averager_options(run),
+            rng=rng, bandwidth=lambda: DIRECT_BYTES_PER_S, **averager_options(run, holder.outer),
         )  # fmt: skip
         caller.on_unreachable = averager.lost
         hooks = CollectiveHooks(

@@ -447,7 +447,9 @@ class AdaptiveCollective(Collective):
             self.step = min(self.budget.steps, self._fragment.called_to)
             self.joined_early += self.steps_to_average > 0
         peers = self.gathering.peers
-        report = self.workload.hand_in(joining=not peers.issuperset(self._joining))
+        report = self.workload.hand_in(
+            joining=not peers.issuperset(self._joining.keys() & self.contacts)
+        )
         self._begun_s = self._now_s
         begun = super()._begin(index)
         return replace(

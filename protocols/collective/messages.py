@@ -15,12 +15,13 @@ Tags are part of the wire form: adding a message adds a tag, an old tag never ch
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias, TypeVar
 
 from murmura.protocols.collective.settings import FRAGMENTS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
+T = TypeVar("T")
 FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 Line = Annotated[bytes, Size(16, 16)]
 """Names the history of a fragment's outer state: which groups averaged it, at which steps, in which order."""
@@ -113,3 +114,11 @@ def decode_message_untrusted(data: Any) -> Message:
     except SchemaError as error:
         raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
     return message
+
+
+def decode_untrusted(shape: type[T], data: Any) -> T:
+    """Decode a message whose type is known, so that it has no tag. Raises RemoteProtocolError."""
+    try:
+        return decode(shape, data)
+    except SchemaError as error:
+        raise RemoteProtocolError(f"not a {shape.__name__}: {error.problem}") from error

@@ -104,8 +104,8 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class OuterRates:
-    rate: float
-    momentum: float
+    rate: Annotated[float, Range(0.0, 10.0)]
+    momentum: Annotated[float, Range(0.0, 0.999)]
 
 
 T = TypeVar("T", Plan, Report)

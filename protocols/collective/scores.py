@@ -111,13 +111,13 @@ class Noise:
 
     def observe(self, cosines: Mapping[PeerID, float]) -> None:
         earlier, self._cosines = self._cosines, cosines
-        if changes := [
-            abs(now - earlier[peer]) for peer, now in cosines.items() if peer in earlier
-        ]:
-            self.deviation += (statistics.median_high(changes) - self.deviation) / 8
+        if changes := [now - earlier[peer] for peer, now in cosines.items() if peer in earlier]:
+            trend = statistics.median(changes) if len(changes) > 4 else 0.0
+            usual = statistics.median_high(abs(change - trend) for change in changes)
+            self.deviation += (usual - self.deviation) / 8
 
 
-_LENGTH_RATIO_MAX: Final = 1.4
+_LENGTH_RATIO_MAX: Final = 1.3
 _COSINE_NOISE: Final = 0.05
 _DEVIATIONS: Final = 6
 _SUPPORT_MIN: Final = 0.6

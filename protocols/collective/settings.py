@@ -9,7 +9,7 @@ from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.run import ExamplesSpec, RunSpec, ScriptDataSpec
 from murmura.protocols.run.learning import check_learns
-from murmura.protocols.schema import Fraction, Range, SchemaError
+from murmura.protocols.schema import Fraction, Range, SchemaError, Size
 
 FRAGMENTS_MAX: Final = 256
 _SAMPLES_MAX: Final = 1 << 48
@@ -31,7 +31,7 @@ class CollectiveSpec:
     CAN_START: ClassVar[bool] = True
     KEEPS_DATA_LOCAL: ClassVar[bool] = True
     CAN_VERIFY: ClassVar[bool] = True
-    ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe")
+    ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe", "method")
 
     local_steps: Annotated[int, Range(1, 1 << 20)] = 30
     """Between two averages of a fragment; H in the papers, who find 30 as good as averaging every gradient, and 100 nearly."""
@@ -76,6 +76,9 @@ class CollectiveSpec:
     """Share the run's work among the peers. `training.batch` is then the global batch, and local
     batches, round length, overlap and outer rates adapt to the peers present. Empty: every peer
     trains all steps with the settings above."""
+    method: Annotated[str, Size(1, 64)] = "diloco"
+    """The outer method: `diloco`, `sparseloco`, `lion`, or an installed one. Those after the first
+    have their own compression and outer step, so `codec`, `outer_rate` and `outer_momentum` do not apply."""
 
     def __post_init__(self) -> None:
         for item in fields(self):
@@ -154,6 +157,7 @@ class CollectiveSpec:
         for name, found, needed in (
             ("fragments", self.fragments, 1),
             ("overlap_steps", self.tau_max, 0),
+            ("method", self.method, "diloco"),
             ("codec", self.codec, "float32"),
             ("aggregate", self.aggregate, "clip"),
         ):

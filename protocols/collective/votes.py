@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Annotated, Any, TypeVar
+from typing import Annotated
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.collective.messages import FragmentIndex, Line
 from murmura.protocols.collective.plan import Name
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Natural, SchemaError, Size, decode
+from murmura.protocols.schema import Natural, Size
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,17 +27,6 @@ class Vote:
     accepts: bool | None = None
     """None abstains."""
     distrusted: Annotated[tuple[Name, ...], Size(0, MEMBERS_MAX)] = ()
-
-
-T = TypeVar("T", VoteWanted, Vote)
-
-
-def decode_untrusted(shape: type[T], data: Any) -> T:
-    """Raises RemoteProtocolError."""
-    try:
-        return decode(shape, data)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a {shape.__name__}: {error.problem}") from error
 
 
 class Tally:
@@ -61,6 +49,11 @@ class Tally:
         if voter in self._awaited:
             self._awaited.remove(voter)
             self._missing -= vote.accepts is (not self._accepts)
+
+    @property
+    def agreeing_needed(self) -> int:
+        """How many more votes would confirm our own."""
+        return len(self._awaited) - self._missing + 1
 
     @property
     def accepted(self) -> bool | None:

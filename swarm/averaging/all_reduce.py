@@ -52,11 +52,13 @@ from murmura.protocols.core import (
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.codecs import CODECS, codec_of_means
+from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
     Bytes,
+    Chunk,
+    Combine,
     Exchange,
     ExchangeFailedError,
     Mean,
@@ -130,6 +132,8 @@ class Averaged:
     """Of the group, in its order."""
     shards: tuple[slice, ...] = ()
     """The range of the mean that each of the group summed."""
+    chunks: tuple[Chunk, ...] = ()
+    """The mean as it was sent, unless that was in float32."""
     inputs: Inputs | None = None
     """What the group sent to our shard; see `Averager.bounding`."""
 
@@ -175,7 +179,7 @@ class Averager:
     """Averages vectors with the other peers of a run.
 
     Args:
-      codec: how numbers travel: a name in `swarm.averaging.codecs.CODECS`, the same at all peers.
+      codec: a codec, or its name in `swarm.averaging.codecs.CODECS`, the same at all peers.
       clips: peers far from most others count as if they were nearer (`swarm.averaging.clipping`); the same at all peers.
       notary: has members sign what they hand in; all peers of the run have one, or none.
       bandwidth: asked before each round: bytes per second of our line; members with a slow one reduce smaller parts. 0: not known, then parts are equal.
@@ -185,6 +189,7 @@ class Averager:
       compact: a large mean may be returned as `Averaged.encoded`, to save memory.
       bounded: shards have a maximum size, and clipping keeps the weights of `bounding`. The same at
         all peers, so it is off in runs that earlier releases can join.
+      combine: replaces the mean of a chunk, unless it returns None.
     """
 
     def __init__(
@@ -194,7 +199,7 @@ class Averager:
         codec_thread: ComputeThread,
         *,
         spec: AveragingSpec | None = None,
-        codec: str = "float32",
+        codec: str | Codec = "float32",
         clips: bool = False,
         notary: Notary | None = None,
         rng: random.Random,
@@ -204,6 +209,7 @@ class Averager:
         chunk_elements: int = CHUNK_ELEMENTS,
         compact: bool = False,
         bounded: bool = False,
+        combine: Combine | None = None,
     ) -> None:
         spec = spec or AveragingSpec()
         self.core = Averaging(me, spec, rng=rng, bandwidth_max=bandwidth_max)
@@ -213,13 +219,14 @@ class Averager:
         self._tools = Tools(
             caller,
             codec_thread,
-            CODECS[codec],
+            CODECS[codec] if isinstance(codec, str) else codec,
             chunk_elements,
             clips,
             notary,
             spec.exchange_ceiling_s,
             compact,
             bounded,
+            combine,
         )
         self._bounds: dict[str, Callable[[Sequence[Member]], Inputs]] = {}
         self._wanted: dict[str, _Wanted] = {}
@@ -517,10 +524,11 @@ class Averager:
             bytes_received=held.count.received,
             seconds=done.phases,
             shards=held.mean.shards,
+            chunks=() if self._tools.codec.direct else sum(held.mean.chunks, ()),
             inputs=inputs,
         )
         self._last[done.key] = replace(
-            wanted.result, mean=torch.empty(0), encoded=None, inputs=None
+            wanted.result, mean=torch.empty(0), encoded=None, inputs=None, chunks=()
         )
         wanted.held = held
         wanted.done.set()

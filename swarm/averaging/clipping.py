@@ -12,7 +12,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch import Tensor
 
 _ITERATIONS_MAX: Final = 200
@@ -50,9 +52,12 @@ def clipped_mean(
         (norms <= _FAR * _upper_median(norms)).all()
     ):  # true of what is too large to be squared
         products = _shortened(rows)
-    coefficients = _centre(products, shares)
-    if bounded:
-        coefficients = _reweighted(coefficients, shares, whole)
+    if not bounded:
+        coefficients = _centre(products, shares)
+    elif _are_close(products.numpy(), (whole / whole.sum()).numpy()):
+        coefficients = whole / whole.sum()
+    else:
+        coefficients = _reweighted(_centre(products, shares), shares, whole)
     torch.mv(rows.T, coefficients.to(torch.float32), out=out)
     out.add_(about)
 
@@ -84,6 +89,13 @@ def _centre(products: Tensor, shares: Tensor) -> Tensor:
             return following
         coefficients = following
     return coefficients
+
+
+def _are_close(products: NDArray[np.float64], shares: NDArray[np.float64]) -> bool:
+    """Tell whether all vectors are within tau of their mean: the usual case, which needs no iteration."""
+    squares, within = products.diagonal(), products @ shares
+    reach = np.sort(squares[:, None] + squares - 2 * products)[:, len(shares) // 2]
+    return bool((squares - 2 * within + shares @ within).max() <= reach.min())
 
 
 def _reweighted(centre: Tensor, shares: Tensor, weights: Tensor) -> Tensor:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final, Protocol
 
 import torch
 from torch import Tensor
 
+from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.calls import WireTensor
@@ -38,6 +40,39 @@ class Codec(Protocol):
     def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
         """Return (n,) float32 of tensors that have these specs. Values that are not finite stay so."""
         ...
+
+
+class BlockCodec(ABC):
+    """A codec of an outer method. Blocks are encoded independently, into one or two tensors.
+
+    `decode` gets untrusted bytes. It raises RemoteProtocolError if they are malformed, and must give
+    the same bits on every machine.
+    """
+
+    name: str
+    direct = False
+    block = 1
+    """A power of two, at most 2**19. Chunks start at multiples of it."""
+
+    @abstractmethod
+    def specs(self, elements: int) -> tuple[TensorSpec, ...]:
+        """Return the dtypes and shapes of the encoding of so many values."""
+
+    @abstractmethod
+    def encode(self, values: Tensor) -> tuple[WireTensor, ...]:
+        """Encode (n,) float32."""
+
+    @abstractmethod
+    def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
+        """Return (n,) float32 from tensors that match `specs`."""
+
+    def of_means(self, members: int) -> Codec:
+        """Return the codec of the combined proposals of so many members."""
+        return self
+
+    def rounded(self, values: Tensor) -> Tensor:
+        """Return what a receiver would get."""
+        return self.decode(self.encode(values), len(values))
 
 
 class Plain:
@@ -127,8 +162,10 @@ CODECS: Final[dict[str, Codec]] = {
 }
 
 
-def codec_of_means(codec: Codec) -> Codec:
+def codec_of_means(codec: Codec, members: int = MEMBERS_MAX) -> Codec:
     """Return how means travel. The errors of many members' numbers cancel out, that of their mean does not: four bits are too few."""
+    if isinstance(codec, BlockCodec):
+        return codec.of_means(members)
     return CODECS["int8"] if codec.name == E3M0.name else codec
 
 

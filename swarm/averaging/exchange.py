@@ -28,7 +28,7 @@ from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.averaging.codecs import Codec, codec_of_means, decode_untrusted
+from murmura.swarm.averaging.codecs import BlockCodec, Codec, codec_of_means, decode_untrusted
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.inputs import Inputs
 from murmura.swarm.averaging.notary import Notary, NotCommittedError, OwnUpdate, Promise
@@ -56,6 +56,7 @@ _OWNERS_SHARE: Final = 0.7
 """Of an exchange's time for an owner to miss a member: its askers wait longer, and so do not blame it for that member."""
 
 Chunk: TypeAlias = tuple[WireTensor, ...]
+Combine: TypeAlias = Callable[[Sequence[Tensor], Sequence[float]], Tensor | None]
 
 
 class ExchangeFailedError(Exception):
@@ -99,6 +100,7 @@ class Tools:
     compact: bool = False
     """Large means stay encoded."""
     bounded: bool = False
+    combine: Combine | None = None
     """See `Averager`."""
 
     def memory_for_mean(self, elements: int) -> Tensor | None:
@@ -163,7 +165,12 @@ class Cut:
             self.weights = tools.notary.weights(effect.members)
             owners = tuple(itertools.compress(effect.members, self.weights))
         share_max = SHARD_RATIO_MAX / len(owners) if tools.bounded else 1.0
-        spans = part_spans(elements, [member.bandwidth for member in owners], share_max)
+        block = tools.codec.block if isinstance(tools.codec, BlockCodec) else 1
+        spans = [
+            slice(min(elements, span.start * block), min(elements, span.stop * block))
+            for span in part_spans(-(-elements // block), [m.bandwidth for m in owners], share_max)
+        ]
+        self.mean_codec = codec_of_means(tools.codec, len(self.members))
         owned = dict(zip((member.peer for member in owners), spans, strict=True))
         self.shards = tuple(owned.get(peer, slice(0, 0)) for peer in self.members)
         self.chunks = [chunk_spans(shard, tools.chunk_elements) for shard in self.shards]
@@ -173,10 +180,10 @@ class Cut:
         for peer, spans in zip(self.members, self.chunks, strict=True):
             yield from ((peer, span) for span in spans)
 
-    def encoded(self, codec: Codec, parts: Sequence[Sequence[Chunk]]) -> EncodedVector:
+    def encoded(self, parts: Sequence[Sequence[Chunk]]) -> EncodedVector:
         """Return the mean that consists of these chunks."""
         spans = [span for _, span in self.owned()]
-        return EncodedVector(codec_of_means(codec), spans, list(itertools.chain(*parts)))
+        return EncodedVector(self.mean_codec, spans, list(itertools.chain(*parts)))
 
 
 class Exchange:
@@ -255,9 +262,7 @@ class Exchange:
             self._check_sums(self._promise, digests)
         chunks = tuple(tuple(part) for part in self._encoded)
         self._vector = torch.empty(0)  # the exchange outlives the round, to answer slower members
-        values = (
-            self._cut.encoded(self._tools.codec, chunks) if self._values is None else self._values
-        )
+        values = self._cut.encoded(chunks) if self._values is None else self._values
         signatures = self._signatures if self._promise is not None else {}
         return Mean(self.effect.exchange, digests, values, chunks, signatures, self._cut.shards)
 
@@ -309,7 +314,7 @@ class Exchange:
             into = [bytes_of(self._values[span])]
         else:
             encoded = await tools.codec_thread.run_own(tools.codec.encode, numbers)
-            into = _places(tools.codec, span)
+            into = _places(self._cut.mean_codec, span)
         call = ChunkCall(self.effect.round_id, self.effect.exchange, chunk)
         signature, answer = await self._ask(peer, call, encoded, into)
         spool.release(numbers)
@@ -356,7 +361,7 @@ class Exchange:
     def _take_mean(self, part: int, chunk: int, tensors: Chunk) -> None:
         """Check a chunk of the mean and put it in its place. Raises RemoteProtocolError."""
         span = self._cut.chunks[part][chunk]
-        codec = codec_of_means(self._tools.codec)
+        codec = self._cut.mean_codec
         values = decode_untrusted(codec, tensors, span.stop - span.start)
         if self._values is not None and not codec.direct:  # a direct one was received there
             self._values[span] = values
@@ -415,20 +420,27 @@ class Exchange:
         if (inputs := self.inputs) is not None:
             vectors = inputs.admit(span.start, vectors)
             inputs.keep(span, codec, [received.get(peer, ()) for peer in self._cut.members])
-        is_pair = self._tools.bounded and len(vectors) < 3  # clipping leaves a pair's mean as it is
-        if self._tools.clips and not is_pair:
-            clipped_mean(vectors, self._shares, out=total, bounded=self._tools.bounded)
-        else:
-            torch.mul(vectors[0], self._shares[0], out=total)
-            for values, share in zip(vectors[1:], self._shares[1:], strict=True):
-                total.add_(values, alpha=share)
+        self._combine(vectors, out=total)
         spool.release(self._vector[span])
-        codec = codec_of_means(codec)
+        codec = self._cut.mean_codec
         encoded = codec.encode(total)
         if self._values is not None and not codec.direct:
             total.copy_(codec.decode(encoded, elements))
         self._hashes[self._mine][chunk] = _hash(encoded)
         return encoded
+
+    def _combine(self, vectors: Sequence[Tensor], *, out: Tensor) -> None:
+        tools, shares = self._tools, self._shares
+        counted = list(itertools.compress(vectors, shares)), list(filter(None, shares))
+        is_pair = tools.bounded and len(vectors) < 3  # clipping leaves a pair's mean as it is
+        if tools.combine and (combined := tools.combine(*counted)) is not None:
+            out.copy_(combined)
+        elif tools.clips and not is_pair:
+            clipped_mean(vectors, shares, out=out, bounded=tools.bounded)
+        else:
+            torch.mul(vectors[0], shares[0], out=out)
+            for values, share in zip(vectors[1:], shares[1:], strict=True):
+                out.add_(values, alpha=share)
 
     def _numbers_of(self, peer: PeerID, span: slice, received: dict[PeerID, Chunk]) -> Tensor:
         """Return a member's numbers of one chunk. Raises _BadChunkError."""
@@ -525,7 +537,7 @@ async def _fetch_from(
                 call = MeanCall(effect.round_id, effect.exchange, part, chunk)
                 answer = await tools.caller.call(
                     holder, AVERAGING_SERVICE, encode_call(call), deadline_s=effect.deadline_s,
-                    into=_places(tools.codec, spans[chunk]),
+                    into=_places(cut.mean_codec, spans[chunk]),
                 )  # fmt: skip
                 if tools.notary is not None and chunk == 0:
                     signatures[part] = _owner_signature(
@@ -536,18 +548,18 @@ async def _fetch_from(
                 pace.moved(1)
             with tools.caller.guard.blaming(holder):
                 await tools.codec_thread.run_own(
-                    _take_part, tools.codec, values, spans, chunks, effect.digests[part]
+                    _take_part, cut.mean_codec, values, spans, chunks, effect.digests[part]
                 )
         except CALL_FAILURES as error:
             raise ExchangeFailedError(holder, str(error)) from error
         parts.append(tuple(chunks))
-    mean = cut.encoded(tools.codec, parts) if values is None else values
+    mean = cut.encoded(parts) if values is None else values
     return Mean(effect.exchange, effect.digests, mean, tuple(parts), signatures, cut.shards)
 
 
 def _places(codec: Codec, span: slice) -> list[memoryview]:
     """Return memory for one chunk of a mean, so that no answer can take more."""
-    specs = codec_of_means(codec).specs(span.stop - span.start)
+    specs = codec.specs(span.stop - span.start)
     return [allocate(spec.byte_count) for spec in specs]
 
 
@@ -560,7 +572,7 @@ def _take_part(
 ) -> None:
     """Check one part of a mean that was fetched, and put it in its place. Raises RemoteProtocolError."""
     for span, tensors in zip(spans, chunks, strict=True):
-        decoded = decode_untrusted(codec_of_means(codec), tensors, span.stop - span.start)
+        decoded = decode_untrusted(codec, tensors, span.stop - span.start)
         if values is not None:
             values[span] = decoded
         advance()

@@ -74,7 +74,9 @@ class Inputs:
 
 def size_of(values: Tensor) -> float:
     """Return the root mean square of a vector, even if its squares overflow float32."""
-    return math.hypot(*map(_norm, spool.blocks(values))) / math.sqrt(max(1, len(values)))
+    is_short = len(values) <= spool.BLOCK_ELEMENTS
+    norm = _norm(values) if is_short else math.hypot(*map(_norm, spool.blocks(values)))
+    return norm / math.sqrt(max(1, len(values)))
 
 
 def _norm(block: Tensor) -> float:

@@ -9,9 +9,9 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-BUCKETS: Final = 4093
+BUCKETS: Final = 2039
 _PERIOD: Final = 1 << 19
-"""Of the signs, and coprime to `BUCKETS`."""
+"""Of the random weights, and coprime to `BUCKETS`."""
 
 
 class Sketcher:
@@ -21,9 +21,10 @@ class Sketcher:
         self._seed = seed
 
     @functools.cached_property
-    def _signs(self) -> Tensor:
-        bits = torch.randint(2, (_PERIOD,), generator=torch.Generator().manual_seed(self._seed))
-        return 2.0 * bits - 1.0
+    def _weights(self) -> Tensor:
+        """Of unit variance. With magnitudes of exactly 1, two huge values could cancel."""
+        drawn = torch.rand(_PERIOD, generator=torch.Generator().manual_seed(self._seed)) - 0.5
+        return drawn / 2 + 0.872 * drawn.sign()
 
     def __call__(self, start: int, rows: Tensor) -> Tensor:
         """Sketch a range of k vectors, (k, m) to (k, BUCKETS). Sketches of ranges add up."""
@@ -31,6 +32,6 @@ class Sketcher:
         if offset + length > _PERIOD:
             head = _PERIOD - offset
             return self(start, rows[:, :head]) + self(start + head, rows[:, head:])
-        signed = rows * self._signs[offset : offset + length]
-        padded = F.pad(signed, (start % BUCKETS, -(start + length) % BUCKETS))
+        weighted = rows * self._weights[offset : offset + length]
+        padded = F.pad(weighted, (start % BUCKETS, -(start + length) % BUCKETS))
         return padded.view(len(rows), -1, BUCKETS).sum(1)

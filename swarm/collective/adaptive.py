@@ -125,6 +125,8 @@ class AdaptivePeer(CollectivePeer):
             await self._hooks.stepped()
         if evaluation := await self._evaluate_if_due():
             self._hooks.evaluated(evaluation)
+        if self.screening:
+            await self.screening.let_finish(0, step_s / 4)
         gradient_s = min(step_s, trained.gradient_s or step_s)
         self._driver.feed(
             TimedStep(trio.current_time(), trained.finite, samples, gradient_s, step_s - gradient_s)

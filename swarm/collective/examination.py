@@ -73,6 +73,7 @@ class Examination:
         self._scale, self._claim_of = scale, claim_of
         self._ignored, self._distrusted, self._track = trust.ignored, trust.distrusted, track
         self._tracked, self._familiar = map(trust.known_for, (TRACKED_ROUNDS, FAMILIAR_ROUNDS))
+        self._with_faults = {peer for peer, record in trust.records.items() if record.faults >= 1}
         self.faults: dict[PeerID, Fault] = {}
         """May include this peer."""
         self.objection = ""
@@ -122,8 +123,11 @@ class Examination:
         updates = [_chunks(averaged.vector, span) for span in averaged.shards]
         updates += map(inputs.chunks_of, others) if inputs else ()
         rises = scorer.rises(self._fragment, updates)
-        owners = {group[index] for index in worst(rises[: len(group)])} - self.faults.keys()
+        owners = {group[index] for index in worst(rises[: len(group)])}
         senders = {group[others[index]] for index in worst(rises[len(group) :])}
+        if self._me not in owners and (owners or self.faults):  # the cause is not in our shard
+            senders.clear()
+        owners -= self.faults.keys()
         return dict.fromkeys(owners, Fault("its sum raises the loss", of_sum=True)) | dict.fromkeys(
             senders, Fault("its update raises the loss", FAULTS_MAX)
         )
@@ -206,13 +210,16 @@ class Examination:
             is_familiar = self._familiar.issuperset(group if fault.of_sum else [peer])
             score = found if is_familiar else found / scores.CLEAR
             if score > 1 and peer != self._me:
+                is_clear = score > scores.CLEAR or peer in self._with_faults
                 count = 1.0 if score > scores.CLEAR else fault.count
                 if peer not in self.faults or self.faults[peer].count <= count:
                     self.faults[peer] = replace(fault, count=count)
-                self.is_suspect |= score > scores.CLEAR and peer not in self._distrusted
+                self.is_suspect |= is_clear and peer not in self._distrusted
 
 
 def _size(vector: Vector, shard: slice) -> float:
+    if isinstance(vector, Tensor):
+        return size_of(vector[shard])
     square = sum(len(values) * size_of(values) ** 2 for _, values in _chunks(vector, shard))
     return math.sqrt(square / max(1, shard.stop - shard.start))
 

@@ -30,6 +30,7 @@ from murmura.protocols.run.quota import Quota
 from murmura.protocols.verification.probation import NAME_BYTES
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.outer import Fragments, Outer
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.module import STEP
@@ -68,7 +69,7 @@ class Holder:
         self,
         learner: Learner,
         spec: CollectiveSpec,
-        method: type[OuterMethod] = Outer,
+        method: type[OuterMethod] | None = None,
         folder: Path | None = None,
         room_bytes: int | None = None,
     ) -> None:
@@ -82,7 +83,7 @@ class Holder:
         self.training_seconds = 0.0
         """Wall time of this process's training steps, without evaluation."""
         self.fragments = Fragments(learner.hosted.layout, names)
-        self.outer = method(spec, self.fragments, learner.flat)
+        self.outer = (method or method_named(spec.method))(spec, self.fragments, learner.flat)
         self.histories = [History() for _ in names]
         """Written on the compute thread together with the state they name."""
         self.step = 0
@@ -91,7 +92,7 @@ class Holder:
         """Of these, by fragment, those that are in no average yet."""
         self.unsure: dict[int, tuple[int, Tensor]] = {}
         """What an earlier life may have handed in before it was killed, by fragment, and the version of that round."""
-        self._proposed: dict[int, tuple[Tensor, Tensor]] = {}
+        self._proposed: dict[int, tuple[Tensor, Tensor | None]] = {}
         """By fragment: the outer gradient of the current round, and what was sent for it."""
 
     @property
@@ -137,12 +138,12 @@ class Holder:
         fits = self._room_bytes is None or 4 * self.fragments.size(fragment) <= self._room_bytes
         return self.outer.difference(self.learner.flat, fragment, None if fits else self._folder)
 
-    def propose(self, fragment: int) -> Tensor:
-        """Return this peer's contribution to a round. Raises NonFiniteError."""
+    def propose(self, fragment: int, *, alone: bool = False) -> Tensor:
+        """Return this peer's contribution to a round; alone, nothing is compressed. Raises NonFiniteError."""
         gradient = self.difference(fragment)
-        proposal = self.outer.propose(fragment, gradient)
+        proposal = None if alone else self.outer.propose(fragment, gradient)
         self._proposed[fragment] = gradient, proposal
-        return proposal
+        return gradient if proposal is None else proposal
 
     def apply(
         self,
@@ -189,7 +190,7 @@ class Holder:
         sent = gradient if counted is proposal else counted
         self.outer.adopt(fragment, state, self.learner.flat, counted=sent)
         self._proposed.pop(fragment, None)
-        if counted is not None:
+        if counted is not None and counted is proposal:
             self.outer.settle(fragment, counted)
         self.histories[fragment] = history
 
@@ -200,6 +201,8 @@ class Holder:
     def roll_back(self) -> None:
         """Go on from the outer parameters, with a new optimizer state."""
         self._proposed.clear()
+        for vector in self.outer.private().values():
+            vector.zero_()
         self.learner.replace_parameters(self.outer.parameters)
 
     def evaluate(

@@ -9,12 +9,14 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
+from typing import Self
 
 import torch
 from torch import Tensor
 
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.collective.layout import Fragments, Layout
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.finite import require_finite
@@ -22,11 +24,17 @@ from murmura.swarm.hosting.progress import advance
 
 
 class OuterMethod(ABC):
-    """A subclass implements `step`, and may override `vectors`, `propose` and `settle`.
+    """Base class of outer methods. A subclass implements `step`; see docs/methods.md.
+
+    Proposals have the length and the units of an outer gradient, so that the default defences can
+    test `parameters - mean`. A peer that trains alone calls only `step`, with its outer gradient.
 
     Args:
       parameters: (n,), those that all peers start with; copied.
     """
+
+    codec: BlockCodec | None = None
+    """Encodes proposals and means. None takes the run's `collective.codec`."""
 
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         self.fragments = fragments
@@ -37,6 +45,17 @@ class OuterMethod(ABC):
     def vectors(self) -> dict[str, Tensor]:
         """Return the shared state itself, (n,) each. It is checkpointed and sent to joining peers."""
         return {"parameters": self.parameters}
+
+    def private(self) -> dict[str, Tensor]:
+        """Return this peer's own state, which starts at zero. It is checkpointed, and never sent."""
+        return {}
+
+    def combine(self, proposals: Sequence[Tensor], weights: Sequence[float]) -> Tensor | None:
+        """Combine the members' values of one chunk. None takes the run's `collective.aggregate`.
+
+        Only the chunk's owner calls this, on the codec thread. The weights add up to 1.
+        """
+        return None
 
     def propose(self, fragment: int, gradient: Tensor) -> Tensor:
         """Return what to send for an outer gradient (size,), which must not be modified.
@@ -60,6 +79,27 @@ class OuterMethod(ABC):
         Raises:
           NonFiniteError: the result is not finite, and nothing has changed.
         """
+
+    def plain_rate(self, rates: OuterRates | None) -> float:
+        """Return the rate without momentum that moves as far as the recipe's outer step; else 1."""
+        return rates.rate / (1 - rates.momentum) if rates else 1.0
+
+    @torch.no_grad()
+    def descend(self, fragment: int, direction: Tensor, rate: float) -> None:
+        """Subtract `rate * direction` from a fragment, or raise NonFiniteError and change nothing."""
+        read = self.fragments.read
+        self._update(
+            fragment,
+            (self.parameters,),
+            lambda span: (read(self.parameters, fragment, span) - rate * direction[span],),
+        )
+
+    def shared_copy(self) -> Self:
+        """Return a method with a copy of the shared state, and no private state yet."""
+        copied = type(self)(self._spec, self.fragments, self.parameters)
+        for name, vector in copied.vectors().items():
+            spool.copy_into(vector, self.vectors()[name])
+        return copied
 
     def has_statistics(self, names: Collection[str], layout: Layout) -> None:
         """These tensors are running statistics: they become the peers' mean, without rate or momentum."""

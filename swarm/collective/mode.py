@@ -31,6 +31,7 @@ from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
+from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.collective.own_data import OwnDataPeer
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
@@ -102,7 +103,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     async def _resume_own(self, holder: Holder, resources: Resources) -> None:
         """Go on with what was learned since the average that is behind the outer state."""
         context, training = self._context, self._run.training
-        self._own = OwnModel(context.keeper, OWN, steps=training.steps, unix_s=context.unix_s)
+        self._own = OwnModel(
+            context.keeper,
+            OWN,
+            steps=training.steps,
+            unix_s=context.unix_s,
+            extra=holder.outer.private(),
+        )
         if await self._own.resume(holder.learner, resources.compute, base=holder.base):
             schedule = Schedule(len(holder.fragments), self._spec.local_steps, training.steps)
             settled = self._own.loaded.settled
@@ -145,7 +152,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             rng=random.Random(self._context.rng.getrandbits(64)),
             look=self._presence.look_now,
             bandwidth=self._bandwidth,
-            **averager_options(self._run),
+            **averager_options(self._run, model.outer),
         )
         resources.caller.on_unreachable = averager.lost
         return averager
@@ -383,12 +390,13 @@ def peer_class(holder: Holder) -> type[CollectivePeer]:
     return OwnDataPeer if holder.quota else CollectivePeer
 
 
-def averager_options(run: RunSpec) -> dict[str, Any]:
+def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:
     """Return the arguments of `Averager` that all peers of a run have in common."""
     spec = run.settings(CollectiveSpec)
     return {
         "spec": spec.averaging,
-        "codec": spec.codec,
+        "codec": method.codec or spec.codec,
+        "combine": method.combine,
         "clips": spec.aggregate == "clip",
         "bandwidth_max": DIRECT_BYTES_PER_S,
         "compact": True,

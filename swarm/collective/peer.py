@@ -81,6 +81,7 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
 from murmura.swarm.collective.info import OUTER
+from murmura.swarm.collective.replay import REPLAY_SERVICE, Replay
 from murmura.swarm.collective.screening import VOTES_SERVICE, MeanRejectedError, Screening
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.learner.learner import TrainedBatch
@@ -182,6 +183,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
+        codec = holder.outer.codec
+        self.replay = Replay(resources, holder, codec, run.training.steps) if codec else None
+        self._past: dict[int, Averaged] = {}
+        """By fragment: the round to keep for replay once it is applied."""
         self._found: tuple[PeerID, ...] = ()
         self.screening: Screening | None = None
         """None in a verified run, whose members recompute each other's work instead."""
@@ -215,13 +220,16 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     def wire(self) -> dict[str, Endpoint]:
         """Return the services that members call."""
-        votes = self.screening and Endpoint(self.screening.answer, lambda sender: SHORT)
-        return {
-            **self._averager.wire(),
-            **({VOTES_SERVICE: votes} if votes else {}),
-            COLLECTIVE_SERVICE: Endpoint(self.answer, lambda sender: SHORT),
-            STATE_SERVICE: Endpoint(self._answer_state, lambda sender: SHORT),
+        answers = {
+            COLLECTIVE_SERVICE: self.answer,
+            STATE_SERVICE: self._answer_state,
+            VOTES_SERVICE: self.screening.answer if self.screening else None,
+            REPLAY_SERVICE: self.replay.answer if self.replay else None,
         }
+        own = {
+            name: Endpoint(answer, lambda _: SHORT) for name, answer in answers.items() if answer
+        }
+        return {**self._averager.wire(), **own}
 
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None:
         """These are in the run, by the directory."""
@@ -337,14 +345,18 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _begin_round(self, wanted: BeginRound) -> None:
         fragment, now_s = wanted.fragment, trio.current_time
+        nobody = not self._averager.core.contacts.live(now_s())
+        alone = wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE)
+        self._past.pop(fragment, None)
         try:
-            vector = await self._compute.run_own(self._holder.propose, fragment)
+            vector = await self._compute.run_own(
+                lambda: self._holder.propose(fragment, alone=alone)
+            )
         except NonFiniteError:
             self._driver.feed(RoundBegun(now_s(), fragment, finite=False))
             return
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
-        nobody = not self._averager.core.contacts.live(now_s())
-        if wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE):
+        if alone:
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
         self._handed_in[fragment] = vector
@@ -352,6 +364,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         if isinstance(result, RoundMissed):
             self._driver.feed(result)
         else:
+            if self.replay:
+                self._past[fragment] = result
             self._arrived(wanted, result.vector, result.group, result.notes, result.weights)
 
     async def _averaged(self, wanted: BeginRound, vector: Tensor) -> Averaged | RoundMissed:
@@ -433,6 +447,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             log.warning("a mean is of no use: the outer step would not be finite")
             finite = False
         del mean  # the next step need not share the memory with it
+        if finite and self.replay and fragment in self._past:
+            await self.replay.record(fragment, history, wanted.rates, self._past.pop(fragment))
         if finite and fragment == 0:
             self._context.contributions.accept(wanted.version, self._accepted_samples())
         self._driver.feed(MeanApplied(trio.current_time(), fragment, finite))
@@ -519,17 +535,29 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             live=functools.partial(self._holder.state, fragment, copy=False),
         )
 
-    async def _fetch(self, wanted: FetchState) -> None:
-        """Fetch a fragment's outer state from a member."""
-        peer, fragment = wanted.peer, wanted.fragment
+    async def _download(self, wanted: FetchState) -> tuple[dict[str, Tensor], History]:
+        fragment = wanted.fragment
+        if self.replay:
+            async with self._outer_lock:
+                ours = self._holder.histories[fragment]
+                copied = await self._codec.run_own(self._holder.outer.shared_copy)
+            if replayed := await self.replay.catch_up(wanted, ours, copied):
+                return replayed
+            del copied
         fetch = Fetch(
             self._caller, self._codec, self._specs[fragment],
             part=f"{OUTER}/{fragment}", version=None, folder=self._context.folder,
         )  # fmt: skip
+        state = await fetch.run([wanted.peer], witnesses=wanted.witnesses)
+        with self._caller.guard.blaming(wanted.peer):
+            return dict(state.tensors), history_untrusted(state.version, state.tensors)
+
+    async def _fetch(self, wanted: FetchState) -> None:
+        """Fetch a fragment's outer state from a member."""
+        peer, fragment = wanted.peer, wanted.fragment
         try:
-            state = await fetch.run([peer], witnesses=wanted.witnesses)
+            tensors, history = await self._download(wanted)
             with self._caller.guard.blaming(peer):
-                history = history_untrusted(state.version, state.tensors)
                 if history.version > self._context.run.training.steps + LAST_ROUNDS_MAX:
                     raise RemoteProtocolError("an outer state of a step that the run has not")
                 if history.plan:
@@ -541,11 +569,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
             return
         screening = self.screening if self._holder.version or self.core.ready else None
-        if screening and not await screening.admits(wanted, state.tensors):
+        if screening and not await screening.admits(wanted, tensors):
             self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
             return
         log.info("outer state fetched: fragment=%d step=%d", fragment, history.version)
-        self._fetched[fragment] = dict(state.tensors), history
+        self._fetched[fragment] = tensors, history
         now_s = trio.current_time()
         has_ours = member_name(self._context.me) in history.members
         self._driver.feed(

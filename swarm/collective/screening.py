@@ -22,6 +22,7 @@ from torch import Tensor
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.events import BeginRound, FetchState
+from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.scores import (
     OTHER_DATA,
     SAME_DATA,
@@ -31,7 +32,7 @@ from murmura.protocols.collective.scores import (
     probe_rows,
 )
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
-from murmura.protocols.collective.votes import Tally, Vote, VoteWanted, decode_untrusted
+from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ScriptDataSpec, TextSpec
 from murmura.protocols.schema import encode
@@ -52,6 +53,7 @@ VOTES_SERVICE: Final = "votes"
 _VOTE_S: Final = 30.0
 _PATIENCE: Final = 4
 """Beyond `_VOTE_S`, a vote may take this many times as long as our own round did."""
+_NO_FAULT: Final = Vote(accepts=True)
 _SIZES_KEPT: Final = 32
 _BALLOTS_KEPT: Final = 3
 
@@ -68,8 +70,14 @@ class MeanRejectedError(Exception):
 class _Ballot:
     round: VoteWanted
     vote: Vote = field(default_factory=Vote)
+    is_testing: bool = False
+    is_disputed: bool = False
     cast: trio.Event = field(default_factory=trio.Event)
+    """Our own vote is final."""
+    news: trio.Event = field(default_factory=trio.Event)
+    """It is decided or disputed."""
     decided: trio.Event = field(default_factory=trio.Event)
+    closed: trio.Event = field(default_factory=trio.Event)
     asking: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
@@ -96,9 +104,9 @@ class Screening:
         self._start, self._changed = start, changed
         self._batch = context.run.training.batch
         self._same_data = isinstance(context.run.data, TextSpec)
+        self._rng = rng = random.Random(context.rng.getrandbits(64))
         self._scorer: Scorer | None = None
         if not isinstance(context.run.data, ScriptDataSpec):  # only the script can compute its loss
-            rng = random.Random(context.rng.getrandbits(64))
             self._scorer = Scorer(holder, SAME_DATA if self._same_data else OTHER_DATA, rng)
         self._tracks: dict[int, Track] = {}
         if self._same_data:
@@ -136,6 +144,7 @@ class Screening:
             )  # fmt: skip
             with self._averager.bounding(f"{OUTER}/{wanted.fragment}", exam.inputs):
                 averaged = await average()
+            ballot.is_testing = True
             if not self._holder.version:
                 self.trust.began_with(averaged.group)
             await codec.run_own(exam.measure, averaged)
@@ -145,10 +154,11 @@ class Screening:
             if self._scorer and not exam.objection:
                 rows = probe_rows(samples, self._batch)
                 await compute.run_own(exam.test, averaged, self._scorer, rows)
-            timeout_s = _VOTE_S + _PATIENCE * (trio.current_time() - began_s)
-            accepted = await self._decide(ballot, exam, averaged, timeout_s)
+            round_s = trio.current_time() - began_s
+            accepted = await self._decide(ballot, exam, averaged, round_s)
         finally:
             ballot.cast.set()
+            ballot.closed.set()
             self._update_suspended()
         self._rejected_in_row = 0 if accepted else self._rejected_in_row + 1
         if not accepted:
@@ -158,6 +168,17 @@ class Screening:
         if scale.own and self._me not in exam.faults:
             self._sizes[wanted.fragment].append(scale.own)
         return averaged
+
+    async def let_finish(self, fragment: int, votes_s: float) -> None:
+        """Wait for a test that is under way, and then briefly for the votes.
+
+        Called between steps: a further step on the old parameters would teach less.
+        """
+        ballots = self._ballots[fragment]
+        if ballots and (ballot := ballots[-1]).is_testing and not ballot.closed.is_set():
+            await ballot.cast.wait()
+            with trio.move_on_after(votes_s):
+                await ballot.closed.wait()
 
     async def admits(self, wanted: FetchState, state: Mapping[str, Tensor]) -> bool:
         """Tell whether a fetched state may replace ours. One that only its donor has is tested."""
@@ -212,7 +233,7 @@ class Screening:
         return ballots[-1]
 
     async def _decide(
-        self, ballot: _Ballot, exam: Examination, averaged: Averaged, timeout_s: float
+        self, ballot: _Ballot, exam: Examination, averaged: Averaged, round_s: float
     ) -> bool:
         trust, accepts = self.trust, not exam.objection
         others = [peer for peer in averaged.group if peer != self._me]
@@ -225,7 +246,7 @@ class Screening:
         ballot.vote = trust.vote(accepts=accepts, group=others)
         ballot.cast.set()
         tally = trust.tally(accepts=accepts, group=others)
-        self._start(self._ask_all, ballot, tally, others, timeout_s)
+        self._start(self._ask_all, ballot, tally, others, round_s)
         await ballot.decided.wait()
         if not tally.accepted and self._scorer and not is_ours:
             found = await self._resources.compute.run_own(exam.attribute, averaged, self._scorer)
@@ -233,19 +254,26 @@ class Screening:
         return bool(tally.accepted)
 
     async def _ask_all(
-        self, ballot: _Ballot, tally: Tally, voters: list[PeerID], timeout_s: float
+        self, ballot: _Ballot, tally: Tally, voters: list[PeerID], round_s: float
     ) -> None:
-        """Continues after the decision, because the remaining votes may name members."""
+        """Ask just enough members, and the rest only if one is slow or anybody sees a fault."""
+        self._rng.shuffle(voters)
+        needed = max(1, tally.agreeing_needed) if ballot.vote == _NO_FAULT else len(voters)
         with ballot.asking:
             async with trio.open_nursery() as nursery:
-                for voter in voters:
-                    nursery.start_soon(self._ask, ballot, tally, voter, timeout_s)
+                for voter in voters[:needed]:
+                    nursery.start_soon(self._ask, ballot, tally, voter, round_s)
+                with trio.move_on_after(round_s):
+                    await ballot.news.wait()
+                if ballot.is_disputed or tally.accepted is None:
+                    for voter in voters[needed:]:
+                        nursery.start_soon(self._ask, ballot, tally, voter, round_s)
 
-    async def _ask(self, ballot: _Ballot, tally: Tally, voter: PeerID, timeout_s: float) -> None:
+    async def _ask(self, ballot: _Ballot, tally: Tally, voter: PeerID, round_s: float) -> None:
         caller, vote = self._resources.caller, Vote()
         with suppress(*CALL_FAILURES):  # earlier releases do not have the service
             answer = await caller.call(
-                voter, VOTES_SERVICE, encode(ballot.round), deadline_s=timeout_s
+                voter, VOTES_SERVICE, encode(ballot.round), deadline_s=_VOTE_S + _PATIENCE * round_s
             )
             with caller.guard.blaming(voter):
                 vote = decode_untrusted(Vote, answer.message)
@@ -254,6 +282,9 @@ class Screening:
         self._update_suspended()
         if tally.accepted is not None:
             ballot.decided.set()
+        ballot.is_disputed |= vote != _NO_FAULT
+        if ballot.is_disputed or ballot.decided.is_set():
+            ballot.news.set()
 
     def _update_suspended(self) -> None:
         before, self.suspended = self.suspended, self.trust.suspended

@@ -10,6 +10,7 @@ from typing import Final
 
 from torch import Tensor
 
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.mode import CheckpointStore
@@ -29,6 +30,7 @@ class OwnModel:
       part: its name.
       steps: batches that a peer trains in all.
       amended: the run may have been shortened to less than a checkpoint has trained.
+      extra: further state that is stored with the model, and loaded in place.
     """
 
     def __init__(
@@ -39,7 +41,9 @@ class OwnModel:
         steps: int,
         unix_s: Callable[[], float],
         amended: bool = False,
+        extra: Mapping[str, Tensor] | None = None,
     ) -> None:
+        self._extra = {f"extra/{name}": tensor for name, tensor in (extra or {}).items()}
         self._keeper = keeper
         self._part = part
         self._steps = steps
@@ -76,7 +80,7 @@ class OwnModel:
                 )
         if not found:
             return False
-        _, own = await compute.run_own(learner.state)
+        _, own = await compute.run_own(self._state, learner)
         for checkpoint in found:
             manifest = checkpoint.manifest
             self._epoch = max(self._epoch, manifest.epoch)
@@ -84,7 +88,7 @@ class OwnModel:
             if tensors is None:
                 continue
             trained = min(manifest.data_position, self._steps)
-            await compute.run_own(functools.partial(learner.load, tensors, trained=trained))
+            await compute.run_own(self._load, learner, tensors, trained)
             self.loaded = own_note(manifest.note_bytes)
             log.info("goes on from its checkpoint: batches=%d", trained)
             return True
@@ -97,11 +101,30 @@ class OwnModel:
             return PartFacts(epoch=self._epoch, note=note.to_bytes())
 
         def load(tensors: Mapping[str, Tensor]) -> None:
-            learner.load(tensors, trained=learner.trained)
+            self._load(learner, tensors, learner.trained)
+
+        def snapshot() -> tuple[int, Mapping[str, Tensor]]:
+            trained, tensors = learner.snapshot()
+            return trained, {**tensors, **{name: t.clone() for name, t in self._extra.items()}}
 
         return Part(
-            self._part, learner.trained, learner.snapshot, load, facts=facts, live=learner.state
+            self._part,
+            learner.trained,
+            snapshot,
+            load,
+            facts=facts,
+            live=functools.partial(self._state, learner),
         )
+
+    def _state(self, learner: Learner) -> tuple[int, Mapping[str, Tensor]]:
+        trained, tensors = learner.state()
+        return trained, {**tensors, **self._extra}
+
+    def _load(self, learner: Learner, tensors: Mapping[str, Tensor], trained: int) -> None:
+        model = {name: tensor for name, tensor in tensors.items() if name not in self._extra}
+        learner.load(spool.SpooledTensors(model), trained=trained)
+        for name, tensor in self._extra.items():
+            spool.copy_into(tensor, tensors[name])
 
     async def offer(self, learner: Learner, averages: int, compute: ComputeThread) -> None:
         """Say that a batch is trained."""

@@ -1,0 +1,1 @@
+"""Outer methods compared on loss, traffic and time over slow links."""

@@ -1,0 +1,35 @@
+"""The calls of the service `replay`, by which a peer that missed a few rounds gets their means."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from murmura.protocols.averaging.messages import MEMBERS_MAX, Digest
+from murmura.protocols.collective.messages import FragmentIndex, Line
+from murmura.protocols.collective.plan import Name, OuterRates, Plan
+from murmura.protocols.schema import Natural, Size
+
+
+@dataclass(frozen=True, slots=True)
+class RoundWanted:
+    """Asks for the round that followed a state: its `PastRound`, or one chunk of its mean."""
+
+    fragment: FragmentIndex
+    line: Line
+    chunk: Natural | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PastRound:
+    """The same at all peers that applied it."""
+
+    version: Natural
+    line: Line
+    """Of the resulting state."""
+    members: Annotated[tuple[Name, ...], Size(2, MEMBERS_MAX)]
+    shards: Annotated[tuple[Natural, ...], Size(1, MEMBERS_MAX)]
+    """The number of values that each member summed."""
+    digest: Digest
+    rates: OuterRates | None
+    plan: Plan | None

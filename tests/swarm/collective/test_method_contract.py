@@ -1,0 +1,106 @@
+"""What every outer method must do, among real peers in virtual time."""
+
+import random
+from dataclasses import replace
+
+import pytest
+import torch
+
+from benchmarks.byzantine.malicious import ATTACKS
+from benchmarks.virtual.swarm import Machine, simulate
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.averaging.codecs import CODECS, codec_of_means, decode_untrusted
+from murmura.swarm.calls import WireTensor
+from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.methods import method_named
+from murmura.swarm.whole_model.own_model import OwnModel
+from murmura.swarm.whole_model.own_note import OwnNote
+from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
+from tests.swarm.collective.test_holder import born
+
+pytestmark = pytest.mark.trio
+LEARNED = 0.8
+"""The loss starts at 2.3."""
+
+
+@pytest.fixture(params=["diloco", "sparseloco", "lion"])
+def run(request):
+    table = replace(EARLIER.table, method=request.param, peers_to_start=3, early_share=0.25)
+    return replace(EARLIER, table=table, model=replace(EARLIER.model, width=128))
+
+
+def own_part(holder):
+    own = OwnModel(None, "own", steps=100, unix_s=float, extra=holder.outer.private())
+    return own.part(holder.learner, OwnNote())
+
+
+def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(run):
+    async def script(swarm):
+        first, _, killed = await swarm.add(dict.fromkeys(range(3), Machine()))
+        await swarm.until(lambda: first.peer.core.step == 22)
+        outer, own = killed.holder.whole()[1], own_part(killed.holder).snapshot()[1]
+        swarm.kill(killed)
+
+        def restore(holder):
+            holder.load(outer, killed.holder.histories)
+            own_part(holder).load(own)
+            holder.step = killed.holder.step
+            torch.testing.assert_close(holder.outer.private(), killed.holder.outer.private())
+
+        await swarm.until(lambda: first.peer.core.step >= 37)
+        (resumed,) = await swarm.add({2: Machine(restore=restore)})
+        await swarm.until(lambda: first.peer.core.step >= 62)
+        await swarm.add({3: Machine()})
+        await swarm.finish(swarm.nodes)
+        assert len(first.peer.last_group) == 4
+        if first.holder.outer.codec:  # it caught up from the compressed means alone
+            assert resumed.peer.replay.rounds_replayed >= 3
+            assert STATE_SERVICE not in resumed.peer._caller.statistics().services
+        assert_one_model(swarm.nodes, LEARNED)
+
+    simulate(run, script)
+
+
+@pytest.mark.parametrize("attack", ["scaled", "false_sums"])
+def test_the_default_defences_hold(run, attack):
+    nodes, attackers, named = attacked(run, ATTACKS[attack], honest=2)
+    assert named == attackers
+    assert_one_model(nodes, LEARNED)
+
+
+def test_private_state_changes_only_when_a_round_counts(run):
+    holder = Holder(born().learner, run.table)
+    holder.train(0)
+    missed = holder.propose(0).clone()
+    assert not any(vector.any() for vector in holder.outer.private().values())
+    assert torch.equal(holder.propose(0), missed)
+    holder.apply(0, missed, History(version=1), overlapped=False, last=False)
+    assert all(vector.any() for vector in holder.outer.private().values())
+
+
+def test_a_peer_alone_loses_nothing_to_compression(run):
+    holder = Holder(born().learner, run.table)
+    holder.train(0)
+    trained = holder.learner.flat.clone()
+    holder.apply(0, holder.propose(0, alone=True), History(version=1), overlapped=False, last=True)
+    torch.testing.assert_close(holder.outer.parameters, trained)
+
+
+@pytest.mark.parametrize("members", [1, 3, 64])
+def test_a_damaged_payload_is_refused_or_decodes_to_finite_values(run, members):
+    codec = method_named(run.table.method).codec or CODECS[run.table.codec]
+    codec, rng = codec_of_means(codec, members) if members > 1 else codec, random.Random(0)
+    for _ in range(50):
+        elements = rng.choice((1, 255, 4096, 5000))
+        sent = codec.encode(torch.arange(elements).sin())
+        assert decode_untrusted(codec, sent, elements).shape == (elements,)
+        with pytest.raises(RemoteProtocolError):
+            decode_untrusted(codec, sent, elements + 4096)
+        damaged = [WireTensor(tensor.spec, memoryview(bytearray(tensor.data))) for tensor in sent]
+        for tensor in damaged:
+            tensor.data[rng.randrange(len(tensor.data))] = rng.choice((0, 127, 255))
+        try:
+            assert decode_untrusted(codec, damaged, elements).isfinite().all()
+        except RemoteProtocolError:
+            continue
