@@ -31,7 +31,7 @@ BOUNDS: Final = {
     "defence_time_ratio": 1.08,
     "defence_loss_ratio": 1.005,
 }
-WORST: Final = ("little_is_enough_1", "little_is_enough_2", "combined")
+WORST: Final = ("scaled_5", "little_is_enough_2", "combined")
 """Of the attacks that were measured, those that left the most damage."""
 _GROUPS: Final = ((5, 3), (3, 1))
 _LENGTHS: Final = 100

@@ -144,6 +144,8 @@ def attach(
         learner = trained.learner_in(_run_of(swarm))
         learner.trained = steps_done
         check_strategy(strategy, swarm.run)
+        if trained.statistics and getattr(swarm.run.table, "method", "diloco") != "diloco":
+            raise ConfigError("average_statistics requires the outer method `diloco`")
         monitor = ConsistencyMonitor(UnsharedState(model, optimizer, learner.named_parameters()))
         _leave_former(swarm)
         if not swarm_or_invite:  # before anything waits for friends

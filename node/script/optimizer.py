@@ -24,7 +24,9 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec, ScriptDataSpec, ScriptModelSpec, SgdSpec, TrainingSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.schema import SchemaError
+from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.script import ScriptCollectiveMode
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.script import ScriptGossipMode
 from murmura.swarm.hosting.torch_state import closure_problem, name_of
 from murmura.swarm.learner.attached import ScriptLearner
@@ -141,10 +143,14 @@ def with_shared_budget(strategy: Strategy | None, total_steps: int) -> Collectiv
 
 
 def check_strategy(strategy: Strategy | None, run: RunSpec) -> None:
-    """Raise ConfigError if a script asks for a different strategy than the run's."""
+    """Raise ConfigError if a script asks for a different strategy than the run's, or lacks its method."""
     accepted = [None, run.table]
     if isinstance(run.table, CollectiveSpec):
         accepted.append(replace(run.table, recipe=""))  # `total_steps` adds the recipe
+        try:
+            method_named(run.table.method)
+        except DataError as error:
+            raise ConfigError(str(error), "call murmura.register_method first") from error
     if strategy not in accepted:
         raise ConfigError(
             "this strategy is not the run's", "omit `strategy`: the run defines how peers average"

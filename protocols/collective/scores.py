@@ -119,6 +119,8 @@ class Noise:
 
 _LENGTH_RATIO_MAX: Final = 1.3
 _COSINE_NOISE: Final = 0.05
+_ALIGNED_RATIO: Final = 1.6
+"""How much longer still an update may be if its direction is as usual."""
 _DEVIATIONS: Final = 6
 _SUPPORT_MIN: Final = 0.6
 _SUPPORT_MAX: Final = 4.0
@@ -160,7 +162,7 @@ def update_scores(
         is_empty = not lengths[index] and statistics.median_high(lengths.values())
         scores[index] = max(
             min(longer, 4 * opposed),
-            longer / 2,
+            longer / _ALIGNED_RATIO,
             opposed if cosine > _COSINE_NOISE else 0.0,
             math.inf if is_empty else 0.0,
         )

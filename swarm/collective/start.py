@@ -7,6 +7,7 @@ from collections.abc import Collection
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.holder import Holder
+from murmura.swarm.collective.methods import method_named
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
@@ -21,9 +22,9 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
     What cannot be built without the run's data, where that is not here, is not looked at: a node says so when it begins.
     """
     try:
-        task = open_task(run)
+        task, method = open_task(run), method_named(run.settings(CollectiveSpec).method)
     except DataError:
         return
     learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
-    _, tensors = Holder(learner, run.settings(CollectiveSpec)).live()
+    _, tensors = Holder(learner, run.settings(CollectiveSpec), method).live()
     check_whole(expected_specs(tensors), checkpoints)
