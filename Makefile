@@ -11,7 +11,7 @@ JOBS ?= $(shell expr $$(nproc) + 1)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
 QUICK := smoke or not (process or slow)
 
-.PHONY: help setup demo lint test test-journeys test-install test-all soak format clean
+.PHONY: help setup demo docs lint test test-journeys test-install test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -35,6 +35,9 @@ $(STAMP): pyproject.toml constraints.txt
 
 demo: setup ## Train a model on this machine with six nodes, killing some on the way.
 	$(BIN)/murmura demo
+
+docs: setup ## Build the manual; open build/site/docs/index.html. Warnings and dead links fail.
+	$(BIN)/sphinx-build --quiet --fresh-env --fail-on-warning --conf-dir docs/site . build/site
 
 lint: setup ## Check formatting, lint and types.
 	$(BIN)/ruff format --check .

@@ -51,15 +51,17 @@ def experts_run(
     floor_s: float = 2.0,
     **settings: Any,
 ) -> RunSpec:
-    """Return a run for scripts that host and ask experts.
+    """Create a run specification for scripts that host and call experts.
 
     Args:
-      layers: the grid of each layer, such as `{"ffn": (16, 16)}`; an expert there is named `ffn.3.7`.
-      width: an expert maps (rows, width) to (rows, width).
-      floor_s: no call has less time than this, however quick a host has been.
-      settings: of the `[moe]` table, such as `refresh_s` and `announced_s`.
+      layers: The grid of each layer, such as `{"ffn": (16, 16)}`, whose experts have names such as
+        `ffn.3.7`.
+      width: An expert's input and output have the shape `(rows, width)`.
+      floor_s: Minimum timeout of a call, in seconds.
+      settings: Keys of the `[moe]` table, such as `refresh_s` and `announced_s`.
+
     Raises:
-      SchemaError: names what is wrong.
+      SchemaError: If a value is invalid.
     """
     return run_from_plain(
         {

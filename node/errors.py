@@ -13,16 +13,16 @@ from murmura.node import exit_codes
 
 
 class NodeError(Exception):
-    """A failure a person can act on.
+    """An error that the user can correct.
 
     Args:
-      reason: what failed and why, one sentence.
-      hint: the next thing to do, ideally a command; empty when there is none.
+      reason: What failed and why, in one sentence.
+      hint: What to do next, ideally a command. May be empty.
     """
 
     exit_code: ClassVar[int] = exit_codes.FAILED
     retryable: ClassVar[bool] = False
-    """True when doing the same again later may work without anybody changing anything."""
+    """Whether a later retry may succeed without any change."""
 
     def __init__(self, reason: str, hint: str = "") -> None:
         super().__init__(reason if not hint else f"{reason}\n  {hint}")

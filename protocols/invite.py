@@ -36,11 +36,11 @@ class InviteError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invite:
-    """Which run, and where to find somebody who is in it."""
+    """A run's ID and the addresses of some of its members."""
 
     run: RunID
     addresses: tuple[str, ...] = ()
-    """Multiaddrs that end in /p2p/<PeerID>, so that nobody else can answer for the peer."""
+    """Multiaddresses that end in `/p2p/<PeerID>`, which authenticates the peer."""
     run_key: bytes = b""
     """32 bytes for a private run, empty for a public one."""
 
@@ -59,7 +59,7 @@ class Invite:
         return bool(self.run_key)
 
     def to_text(self) -> str:
-        """Return the string to hand on."""
+        """Return the invite as a string to share."""
         payload = msgpack.packb([bytes(self.run), list(self.addresses), self.run_key])
         return PREFIX + base58_encode(_checksum(payload) + payload)
 
@@ -69,7 +69,7 @@ class Invite:
 
 
 def invite_from_text(text: str) -> Invite:
-    """Read an invite as pasted: quotes and space around it, and line breaks within, are forgiven. Raises InviteError."""
+    """Parse an invite, ignoring surrounding quotes, spaces and line breaks. Raises InviteError."""
     compact = "".join(text[: TEXT_MAX * 2].split()).strip(_QUOTES)
     if not compact.startswith(PREFIX):
         if compact.startswith("murmura"):

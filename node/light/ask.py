@@ -20,13 +20,14 @@ if TYPE_CHECKING:
 
 
 def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
-    """Return a node's public status.
+    """Return a remote node's public status.
 
     Args:
-      address: a multiaddr that ends in /p2p/<PeerID>.
-      invite: of the node's run: shows of a private run what anybody sees of a public one.
+      address: A multiaddress that ends in `/p2p/<PeerID>`.
+      invite: The run's invite, which is required to see the details of a private run.
+
     Raises:
-      NodeError: nobody answers there, or the address is none.
+      NodeError: If the address is invalid or the node does not respond.
     """
     if not _has_p2pd():
         from murmura.node.light import by_libp2p

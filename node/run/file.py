@@ -42,10 +42,14 @@ FILE_BYTES_MAX: Final = 256 * 1024
 
 
 def read_run_file(path: Path, *, known: Callable[[RunID], bool] = lambda run: False) -> RunSpec:
-    """Read and check one run file, or a run as a state folder keeps it. Raises NodeError.
+    """Read and validate a TOML run file, or the copy stored in a state directory.
 
     Args:
-      known: tells whether a run is there already, see `known_here`.
+      known: Returns whether this node already belongs to a run. Such a run keeps the defaults of
+        the release that created it.
+
+    Raises:
+      NodeError: If the file is unreadable or invalid.
     """
     if path.name == KEPT_RUN:
         return _read_kept(path)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
-    """Return the model of an exported file or folder, of a run of any mode that trains on text. Raises ConfigError."""
+    """Load an exported text model from a file or directory. Raises ConfigError."""
     file = Path(path).expanduser()
     if file.is_dir():
         return _open_folder(file)

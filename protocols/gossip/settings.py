@@ -13,38 +13,44 @@ from murmura.protocols.schema import Fraction, Range, SchemaError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GossipSpec:
-    """Gossip averaging with variance correction (arXiv:2404.04616): no rounds, and nobody waits for anybody."""
+    """Asynchronous gossip averaging with variance correction (arXiv:2404.04616)."""
 
     CAN_START: ClassVar[bool] = True
     KEEPS_DATA_LOCAL: ClassVar[bool] = True
     neighbours: Literal["random", "ring", "exponential", "full"] = "random"
-    """With whom a peer exchanges models; both ends compute it from the run's seed (protocols.gossip.topology)."""
+    """The topology, which every peer derives from the run's seed."""
     degree: Annotated[int, Range(1, 64)] = 8
-    """Neighbours of a peer in the random graph. The paper's 8 mixes 50 peers in three exchanges."""
+    """Neighbours per peer in the random graph. The paper's 8 mixes 50 peers in three exchanges."""
     target: Literal["median", "mean", "own", "mix"] = "median"
-    """The variance that a tensor gets after averaging: the median or the mean of the received models', our own, or
-    own_share of our own and the rest of the mean. The paper's default is the mean, which one liar moves at will."""
+    """A tensor's variance after averaging: the median or mean of the received models, the peer's
+    own, or a mix of own and mean weighted by `own_share`. The paper uses the mean, which a single
+    Byzantine peer can control.
+    """
     correct: bool = True
-    """False leaves the variance as averaging made it: plain gossip, to compare with."""
+    """Restore the variance that averaging removes. False gives plain gossip."""
     own_share: Fraction = 0.1
-    """Weight of our own model in the average; c in the paper, which has 0.5. On parts with labels of their own, 0.05 to 0.15 took 40 to
-    42 rounds to 90 %, and 0.3 took 46 or more."""
+    """Weight of the peer's own model in the average (c in the paper, which uses 0.5). On non-IID
+    data, 0.05 to 0.15 reached 90% accuracy in 40 to 42 rounds, and 0.3 in 46 or more.
+    """
     batches: Annotated[int, Range(1, 1 << 20)] = 1
     """Local batches between two pushes."""
     buffer_share: Annotated[float, Range(0.01, 1.0)] = 0.75
-    """Average as soon as models of this share of the live neighbours are here. The last of them is late most often: with 1,
-    as in the paper, peers average after 70 % of their batches, with 0.75 after 93 %."""
+    """Average once this fraction of the live neighbours has sent a model. Peers averaged after 93%
+    of their batches with 0.75, and after 70% with the paper's 1.
+    """
     average_after_batches: Annotated[int, Range(1, 1 << 20)] = 8
-    """Average with whatever is here, one model at least, after so many batches: slow neighbours hold up nobody."""
+    """After this many batches, average with any models received, without waiting for stragglers."""
     push_share: Annotated[float, Range(0.01, 1.0)] = 1.0
-    """Share of the tensors in one push. 0.25 sends a quarter of them each time, in turn: a quarter of the traffic."""
+    """Fraction of the tensors in each push, in rotation. 0.25 uses a quarter of the bandwidth."""
     variance_factor: Annotated[float, Range(0.0, 1e6)] = 4.0
-    """0 refuses nothing. Else a model is refused when a tensor's variance is more times off the median. Of honest peers'
-    models 0.5 % were in the first ten rounds (Dirichlet(0.5), three layers), when they differ most."""
+    """Reject a model if a tensor's variance is off the median by more than this factor; 0 disables
+    the check. The default rejected 0.5% of honest models in the first ten rounds on Dirichlet(0.5)
+    data.
+    """
     clip: bool = True
-    """Move each received model to at most the median distance from our own. It costs nothing without liars."""
+    """Clip received models to the median distance from the peer's own."""
     independent_averages: Annotated[int, Range(0, 1 << 20)] = 4
-    """A newcomer starts from a neighbour's model when that has been averaged so often; before that from its own."""
+    """A joining peer copies a neighbour's model once that has been averaged this many times."""
 
     def __post_init__(self) -> None:
         if 0 < self.variance_factor < 1.5:
@@ -55,9 +61,9 @@ class GossipSpec:
         check_learns(run)
 
     batch_every_s: Annotated[float, Range(0.0, 3600.0)] = 0.0
-    """No peer begins a batch sooner than this after the one before: evens out fast and slow machines; 0 is flat out."""
+    """Minimum interval between batches, which evens out fast and slow machines."""
     neighbours_to_start: Annotated[int, Range(0, 64)] = 0
-    """Nobody trains its first batch before it knows so many neighbours: peers that are started together begin together."""
+    """Neighbours required before training starts."""
 
     @property
     def parts(self) -> int:

@@ -20,7 +20,7 @@ EXPERTS_MAX: Final = 4096
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoeSpec:
-    """Feed-forward layers whose experts live on the nodes of the run (Learning@home, arXiv:2002.04013)."""
+    """Feed-forward experts distributed over the nodes (Learning@home, arXiv:2002.04013)."""
 
     CAN_START: ClassVar[bool] = True
 
@@ -28,55 +28,55 @@ class MoeSpec:
         4,
         4,
     )
-    """Of each layer. The gate scores coordinates, not experts: 64 x 64 experts cost it 128 numbers."""
+    """Shape of each layer's expert grid. The gate scores coordinates: 128 for 64 x 64 experts."""
     k: Annotated[int, Range(1, 64)] = 2
     """Experts per token, or per sample."""
     k_min: Annotated[int, Range(1, 64)] = 1
-    """With fewer answers a token is sent to other experts; when nobody is left, the step fails."""
+    """A token with fewer responses is sent to other experts. If none remain, the step fails."""
     route: Literal["token", "sample"] = "token"
-    """`sample` chooses for a whole sequence by its mean, as in the paper: fewer calls, but the choice has then seen bytes that
-    are still to be predicted."""
+    """`sample` routes a whole sequence by its mean, as in the paper. That needs fewer calls, but
+    the routing is not causal.
+    """
     scores: Literal["product", "cosine"] = "product"
-    """`cosine` is X-MoE (arXiv:2204.09179): cosine similarity in a small space, so that inputs do not collapse onto experts."""
+    """The gate's scoring function. `cosine` counters representation collapse (arXiv:2204.09179)."""
     hidden: Annotated[int, Range(1, 1 << 20)] = 256
-    """Numbers in the middle of an expert."""
+    """Hidden size of an expert."""
     noise: Annotated[float, Range(0.0, 10.0)] = 0.2
-    """Standard deviation of what is added to scores in training, so that experts that lost early are tried again."""
+    """Standard deviation of the exploration noise added to gate scores during training."""
     balance: Annotated[float, Range(0.0, 10.0)] = 0.01
     """Weight of the load-balancing loss (arXiv:2101.03961)."""
     staleness_max: Annotated[int, Range(0, 1 << 20)] = 64
-    """A gradient is refused when its expert has stepped more often since the forward pass that it belongs to."""
+    """Reject a gradient if its expert has taken more steps than this since the forward pass."""
     expert_steps: Natural = 0
-    """Optimizer steps of one expert over which its learning rate falls to lr_min; 0 keeps it at lr."""
+    """Steps over which an expert's learning rate decays to `lr_min`; 0 keeps it constant."""
     expert_rate: Annotated[float, Range(1e-6, 1e3)] = 1.0
-    """Times the optimizer's learning rate, for experts: an expert steps once for each batch of every trainer, so more often than
-    any trunk does, and on fewer rows."""
+    """Learning rate multiplier for experts, which step once per batch of every trainer."""
     experts_per_node: Annotated[int, Range(0, EXPERTS_MAX)] = 0
-    """At most; 0 takes what a quarter of the machine's memory has room for, and what it can compute once in a second, each on its
-    share of one trainer's batch."""
+    """Maximum experts on a node. With 0, it hosts as many as fit in a quarter of its memory and can
+    process their share of a batch in one second.
+    """
     nodes_to_start: Annotated[int, Range(1, 1024)] = 1
-    """Nobody creates experts before it knows so many nodes, itself included: those started together share the grid out."""
+    """Nodes required before experts are created, including this one."""
     keepers: Annotated[int, Range(0, 16)] = 1
-    """Nodes that keep a copy of an expert's newest snapshot, beside its host."""
+    """Other nodes that back up an expert's latest snapshot."""
     snapshot_every_s: Annotated[float, Range(0.5, 3600.0)] = 5.0
-    """What an expert learned since its last snapshot is lost with its host."""
+    """Interval between snapshots. Updates since the last one are lost if the host fails."""
     replicas: Annotated[int, Range(0, 3)] = 0
-    """Other nodes that answer for each expert too, as far as they have room: more of its hosts may go at once, and calls have
-    somebody else to go to."""
+    """Additional nodes that serve each expert, capacity permitting."""
     popular: Annotated[float, Range(0.01, 1.0)] = 0.5
-    """An expert that takes more than this share of its host's time gets one replica more; 1 turns that off."""
+    """Add a replica if an expert takes over this fraction of its host's time; 1 disables this."""
     replicas_average_s: Annotated[float, Range(0.2, 3600.0)] = 2.0
-    """Between two averagings of a replica with its expert."""
+    """Interval at which a replica is averaged with its expert."""
     announced_s: Annotated[float, Range(5.0, 600.0)] = 60.0
-    """How long the directory names a host that went silently; whoever calls it finds out at once."""
+    """Lifetime of a host's DHT record. Callers detect a failed host before it expires."""
     refresh_s: Annotated[float, Range(0.2, 60.0)] = 2.0
-    """Between two looks at the directory."""
+    """Interval between DHT lookups."""
     average_every: Annotated[int, Range(1, 1 << 20)] = 4
-    """Batches between two averagings of what is not an expert: attention, gates, embedding, head."""
+    """Batches between averages of the trunk: attention, gates, embedding and output head."""
     average_share: Fraction = 0.25
-    """Weight of our own in that average."""
+    """Weight of the peer's own trunk in that average."""
     batch_every_s: Annotated[float, Range(0.0, 3600.0)] = 0.0
-    """No node begins a batch sooner than this after the one before; 0 is flat out."""
+    """Minimum interval between batches."""
 
     def __post_init__(self) -> None:
         if self.k > math.prod(self.grid):

@@ -21,55 +21,59 @@ _Around: TypeAlias = Annotated[str, Size(0, 8192)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TextSpec:
-    """Text, as bytes."""
+    """Text files, read as raw bytes."""
 
     kind: Literal["text"] = "text"
     pattern: Annotated[str, Size(1, 1024)]
-    """Where a node looks by default: a file, a folder, or a glob such as `{stdlib}/**/*.py`."""
+    """Default location of the data: a file, a directory or a glob such as `{stdlib}/**/*.py`."""
     sha256: Sha256
-    """Of the files' names and contents in sorted order; `murmura config data PATH --kind text` prints it."""
+    """Hash of the data, from `murmura new` or `murmura config data`. With kind `text`, it covers
+    the sorted file names and contents.
+    """
     bytes_max: Annotated[int, Range(1024, 1 << 40)] = 16 * 1024 * 1024
-    """Text past this, in sorted order, is not used: a folder of any size starts quickly and fits in memory."""
+    """Text beyond this size, in file name order, is ignored."""
     held_out: HeldOut = 0.05
-    """Share of the text, at its end, that is never trained on."""
+    """Fraction of the text, at its end, that is used for validation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DocumentsSpec(TextSpec):
-    """Files as people have them, each read as the text that it shows. Whatever trains on text takes it, too.
+    """Text extracted from documents and tables.
 
-    The hash is of that text in UTF-8, in the order of the files' names: not of names, encodings, line ends or packing.
+    The hash covers that text as UTF-8, in file name order. It does not depend on names, encodings,
+    line endings or compression.
     """
 
     kind: Literal["documents"]  # type: ignore[assignment]  # in all but its name it is a TextSpec
     encoding: CodePage = ""
-    """Of files that are neither Unicode nor say what they are. It is never guessed: without it they are left out."""
+    """Encoding of non-Unicode files that declare none. If empty, they are skipped."""
     column: Annotated[str, Size(1, 64)] = "text"
-    """What is read of each row of a table (.csv, .jsonl, .parquet)."""
+    """The column to read from tables (.csv, .jsonl, .parquet)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TurnsSpec:
-    """What stands around the texts of a conversation, as the model's own chat template has it: strings, and no program."""
+    """The literal delimiters that the model's chat template puts around messages."""
 
     opening: _Around = ""
-    """Before the first question, where no text of the system's comes before it."""
+    """Precedes the first question if there is no system message."""
     before_system: _Around = ""
+    """Precedes the system message."""
     after_system: _Around = ""
-    """Between a text of the system's and the first question."""
+    """Separates the system message from the first question."""
     answer: _Around
-    """Between a question and its answer."""
+    """Separates a question from its answer."""
     end: _Around
-    """Behind an answer: the model learns to write it."""
+    """Follows an answer, and is included in the loss."""
     question: _Around = ""
-    """Between that and the next question."""
+    """Separates `end` from the next question."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChatsSpec(DocumentsSpec):
-    """Conversations in the rows of tables. A model learns the answers alone; the loss is the mean over a step's tokens of them.
+    """Conversations, one per table row. The loss is the mean over a step's answer tokens.
 
-    The hash is of the conversations as the model reads them.
+    The hash covers the formatted conversations.
     """
 
     kind: Literal["chats"]  # type: ignore[assignment]  # as above
@@ -87,9 +91,11 @@ class ColumnsSpec:
     prompt: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
     """Joined with blank lines to form the user's message."""
     answer: _Column = ""
+    """The column with the assistant's message."""
     system: _Column = ""
+    """The column with the system message."""
     messages: _Column = ""
-    """A list of messages."""
+    """The column with a list of messages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,6 +103,7 @@ class SplitSpec:
     """`[data.split]`: a sequence's own hash decides its split, so adding data moves no sequence."""
 
     seed: Natural = 0
+    """Seeds the assignment. `murmura new` picks one that holds out the requested fraction."""
     passage_bytes: Natural = 0
     """For byte models, the size of the pieces that are assigned to a split; at least the context."""
 
@@ -130,8 +137,9 @@ class ExamplesSpec(DocumentsSpec):
     tokens_sha256: Annotated[str, Size(0, 64)] = ""
     """Hash of the tokenized examples. A node whose libraries tokenize differently does not train."""
     training_sequences: Natural = 0
+    """Sequences in one pass, used to convert `training.passes` to steps."""
     training_tokens: Natural = 0
-    """The size of one pass, which converts `training.tokens` and `training.passes` to steps."""
+    """Tokens in one pass, used to convert `training.tokens` to steps."""
     split: SplitSpec | None = None
     """Without it, the validation data is sampled from the dataset as a whole."""
 
@@ -143,15 +151,19 @@ class LocalFiles:
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "encoding", "subset", "column", "columns")
 
     pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
+    """A file, directory or glob on this machine. Neither hashed nor sent."""
     encoding: CodePage = field(default="", compare=False)
+    """Encoding of this member's non-Unicode files."""
     subset: _Column = field(default="", compare=False)
+    """The configuration to read, if this member's dataset has several."""
     column: _Column = field(default="", compare=False)
+    """A column of this member's tables to read as plain text."""
     columns: ColumnsSpec | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnDataSpec(LocalFiles):
-    """Each member trains on its own examples. Not a `TextSpec`, because members download those."""
+    """Each member trains on its own examples, which are never sent to peers."""
 
     kind: Literal["own"]
     passes_max: Annotated[float, Range(1e-9, 1e6)] = 3.0
@@ -168,27 +180,27 @@ class OwnDataSpec(LocalFiles):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionSpec:
-    """How labelled samples are cut between peers whose models differ (modes with a whole model on each peer)."""
+    """How labelled samples are partitioned among peers that each hold a whole model."""
 
     partition: Literal["iid", "dirichlet"] = "iid"
-    """`dirichlet`: each partition has a mixture of labels of its own (Hsu et al. 2019, arXiv:1909.06335)."""
+    """`dirichlet` gives each partition its own label distribution (arXiv:1909.06335)."""
     alpha: Annotated[float, Range(1e-3, 1e3)] = 0.5
-    """Of the Dirichlet distribution: the smaller, the fewer labels dominate a partition."""
+    """Dirichlet concentration. Smaller values give more skewed partitions."""
     partitions: Annotated[int, Range(1, 65536)] = 8
-    """Every peer takes one that is free, or shares one when none is."""
+    """Number of partitions. Each peer takes a free one, or shares one if none is free."""
     held_out: HeldOut = 0.2
-    """Share of the samples that is never trained on; the same for all peers."""
+    """Fraction of the samples used for validation, the same for all peers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImagesSpec(PartitionSpec):
-    """Labelled images in one `.npz` file: `x` (N, H, W) or (N, H, W, C) uint8, `y` (N,) whole numbers from 0."""
+    """An `.npz` file with uint8 images `x`, (N, H, W) or (N, H, W, C), and labels `y` from 0."""
 
     kind: Literal["images"]
     pattern: Annotated[str, Size(1, 1024)]
-    """The file."""
+    """Path of the file."""
     sha256: Sha256
-    """Of the file."""
+    """Hash of the file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -200,7 +212,7 @@ class DigitsSpec(PartitionSpec):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptDataSpec:
-    """Whatever somebody's own script feeds its model. Nobody checks it."""
+    """Data that a user's script supplies. It is not checked."""
 
     kind: Literal["script"]
 

@@ -13,12 +13,12 @@ Dtype: TypeAlias = Literal["float32", "float64"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSpec:
-    """A narrow way between the stages of a pipeline: the model learns which directions of its activations pass."""
+    """A learned bottleneck between pipeline stages, which reduces bandwidth."""
 
     width: Annotated[int, Range(16, 65536)]
-    """Numbers of a token that are sent on, and of the gradient that comes back. Eight of them say which token it is."""
+    """Elements sent per token in each direction. Eight of them identify the token."""
     stages: Annotated[int, Range(2, 1024)]
-    """In how many the model is cut: the links are part of it, wherever it is trained or used."""
+    """Must equal `pipeline.stages`. The bottlenecks remain part of the exported model."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,11 +29,15 @@ class ByteTransformerSpec:
 
     kind: Literal["byte-transformer"] = "byte-transformer"
     layers: Annotated[int, Range(1, 1024)] = 3
+    """Number of transformer blocks."""
     width: Annotated[int, Range(8, 65536)] = 128
+    """Hidden size."""
     heads: Annotated[int, Range(1, 1024)] = 4
+    """Number of attention heads. `width / heads` must be an even integer."""
     context: Annotated[int, Range(8, 1 << 20)] = 128
-    """Tokens a sequence has; the byte transformer predicts each from those before it."""
+    """Sequence length in bytes."""
     dtype: Dtype = "float32"
+    """Data type of the parameters."""
     link: LinkSpec | None = None
 
     def __post_init__(self) -> None:
@@ -55,9 +59,11 @@ class MlpSpec:
 
     kind: Literal["mlp"]
     layers: Annotated[int, Range(1, 256)] = 3
-    """Weight matrices, the output's included."""
+    """Number of linear layers, including the output layer."""
     width: Annotated[int, Range(1, 65536)] = 128
+    """Hidden size."""
     dtype: Dtype = "float32"
+    """Data type of the parameters."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,10 +72,11 @@ class ConvnetSpec:
 
     kind: Literal["convnet"]
     channels: Annotated[tuple[Annotated[int, Range(1, 4096)], ...], Size(1, 16)] = (16, 32)
-    """Of each convolution; each halves height and width."""
+    """Output channels of each convolution. Each layer halves the height and width."""
     norm: bool = False
-    """A batch normalisation after each convolution; its running statistics stay each peer's own."""
+    """Add batch normalization after each convolution. Running statistics are not averaged."""
     dtype: Dtype = "float32"
+    """Data type of the parameters."""
 
 
 TENSOR_LINES_MAX: Final = 400
@@ -87,26 +94,25 @@ TensorTable: TypeAlias = Annotated[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptModelSpec:
-    """The model of somebody's own script (`murmura.join`). No daemon can train it: it has no code for it."""
+    """A model defined in a user's script (`murmura.join`). Daemons cannot train it."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("tensors",)
     kind: Literal["script"]
     sha256: Annotated[str, Size(64, 64)]
-    """Of the parameters' names, shapes and dtypes, so that only scripts with the same model take part."""
+    """Hash of the parameter names, shapes and dtypes, which all peers must match."""
     parameters: Annotated[int, Range(1, 1 << 40)]
-    """How many numbers it has, for people and for bounds on messages."""
+    """Parameter count, for display and for message size limits."""
     tensors: TensorTable | None = None
-    """In a run of `murmura.attach`, what is trained, so that whoever has another model is told what differs
-    (swarm.learner.identity)."""
+    """The trained tensors, which `murmura.attach` records to explain a model mismatch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScriptExpertsSpec:
-    """Experts of any kind that scripts host and ask (`murmura.Server`, `murmura.RemoteMixtureOfExperts`)."""
+    """Experts that scripts host (`murmura.Server`) and call (`murmura.RemoteMixtureOfExperts`)."""
 
     kind: Literal["script-experts"]
     width: Annotated[int, Range(1, 65536)]
-    """Of an expert's input and output: it maps (rows, width) to (rows, width)."""
+    """An expert's input and output have the shape (rows, width)."""
     layers: Annotated[
         dict[
             Annotated[str, Size(1, 32)],
@@ -114,51 +120,57 @@ class ScriptExpertsSpec:
         ],
         Size(1, 256),
     ]
-    """The grid of each layer; it may stay mostly empty."""
+    """The expert grid of each layer, by layer name. A grid may be sparsely populated."""
     dtype: Dtype = "float32"
+    """Data type of an expert's input and output."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoraSpec:
-    """`[model.lora]`: the model stays as it is, and small matrices beside its own are trained (arXiv:2106.09685)."""
+    """Freeze the model and train low-rank adapters (LoRA, arXiv:2106.09685)."""
 
     rank: Annotated[int, Range(1, 4096)]
-    """Rows of a matrix: how much they can learn, and how much an average sends."""
+    """Adapter rank, which determines capacity and traffic per round."""
     alpha: Annotated[float, Range(1e-3, 1e6)]
-    """What they give is multiplied by alpha / rank."""
+    """Adapter output is scaled by `alpha / rank`."""
     targets: Annotated[tuple[Annotated[str, Size(1, 100)], ...], Size(1, 100)]
-    """The layers that get them, by the last part of their names, such as `q_proj`."""
+    """The layers to adapt, by the last component of their names, such as `q_proj`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HuggingFaceSpec:
-    """A causal language model of the `transformers` library, from a folder that `save_pretrained` wrote.
+    """A `transformers` causal language model in a `save_pretrained` directory.
 
-    `murmura new TEXT --model FOLDER` writes the table. The counts are those of the folder's config, so that what a run takes
-    is known before its files are there.
+    `murmura new TEXT --model MODEL` writes this table. It repeats the sizes in the model's config,
+    so that a node can forecast its memory before downloading the model.
     """
 
     TOKENS: ClassVar[str] = "int32"
-    """Dtype of a token on its way; a byte elsewhere."""
+    """Data type of tokens on the wire. Other models use bytes."""
     ADDED: ClassVar[tuple[str, ...]] = ("lora", "files", "base_bits")
     LOCAL: ClassVar[tuple[str, ...]] = ("folder",)
 
     kind: Literal["huggingface"]
     sha256: Annotated[str, Size(64, 64)]
-    """`protocols.run.files.digest_of` the folder's files: config, tokenizer, and weights. Without weights they are drawn from the seed."""
+    """Hash of the config, tokenizer and weights. Without weights, `seed` initializes them."""
     parameters: Annotated[int, Range(1, 1 << 40)]
+    """Parameter count."""
     layers: Annotated[int, Range(1, 1024)]
+    """Number of decoder layers."""
     width: Annotated[int, Range(1, 65536)]
+    """Hidden size."""
     vocabulary: Annotated[int, Range(2, 1 << 24)]
+    """Vocabulary size."""
     tied: bool = False
-    """Embedding and output are one matrix. In a pipeline, where they are on different nodes, each is trained by itself."""
+    """Input and output embeddings are tied. Must be false in a pipeline."""
     context: Annotated[int, Range(8, 1 << 20)] = 256
-    """Tokens in a training sequence; the model itself may see more."""
+    """Maximum tokens in a training sequence. The model may support more."""
     dtype: Literal["float32"] = "float32"
+    """Data type of the trained parameters."""
     lora: LoraSpec | None = None
-    """Train adapters alone."""
+    """Train only adapters."""
     base_bits: Literal[4, 8, 16, 32] = 32
-    """The most bits that a frozen weight keeps. 16 loses nothing of a model published in 16 bits."""
+    """Maximum bits per frozen weight. 16 is lossless for a model published in 16 bits."""
     files: Literal[1, 2] = 1
     """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index."""
     folder: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
@@ -187,20 +199,23 @@ class HuggingFaceSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InstalledModelSpec:
-    """A model that every volunteer has installed, as an entry point of the group `murmura.models` with this name."""
+    """A model from a package that every peer has installed."""
 
     kind: Annotated[str, Size(1, 64)]
+    """Name of an entry point in the group `murmura.models`."""
     layers: Annotated[int, Range(1, 1024)] = 1
-    """What a pipeline cuts into stages."""
+    """Number of layers that a pipeline can split into stages."""
     width: Annotated[int, Range(1, 65536)] = 128
-    """Numbers per token, or per sample, that pass between stages."""
+    """Elements per token or sample that pass between stages."""
     context: Annotated[int, Range(1, 1 << 20)] = 1
+    """Sequence length."""
     dtype: Dtype = "float32"
+    """Data type of the parameters."""
     options: Annotated[
         dict[Annotated[str, Size(1, 64)], bool | int | float | Annotated[str, Size(0, 256)]],
         Size(0, 64),
     ] = field(default_factory=dict)
-    """Whatever else the model wants to know."""
+    """Additional settings for the model."""
 
 
 ModelSpec: TypeAlias = (

@@ -10,37 +10,41 @@ from murmura.protocols.schema import Fraction, Natural, Range
 NonNegative: TypeAlias = Annotated[float, Range(0.0)]
 AboveZero: TypeAlias = Annotated[float, Range(1e-12)]
 
-_LEFT_AWAY: Final = -1.0
+_OMITTED: Final = -1.0
 """Where `lr_min` is not given; nobody can write it, and nobody ever sees it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleSpec:
-    """The learning rate over a run: linear warm-up, then a decay to `lr_min`.
+    """The learning-rate schedule: linear warmup, then a decay to `lr_min`.
 
-    A spec always has the number that it trains with, never a word for "whatever is usual": the run's hash is of the numbers, so
-    two nodes with one run id train alike, whatever their versions would make of a file. The price is that a file may be another
-    run to a later version; `node.run.file` goes on with the one that is known already.
+    Defaults are resolved before hashing, so nodes with the same run ID train alike in any release.
+    If a default changes, the same file gives a new run ID; `node.run.file` then resumes the run
+    that it already knows.
     """
 
     ADDED: ClassVar[tuple[str, ...]] = ("schedule", "decay_share")
     LR_MIN: ClassVar[float] = 3e-4
-    """What `lr_min` is when it is left away, unless that is above `lr`; then it is LR_MIN_SHARE of `lr`."""
+    """The default `lr_min`. If that exceeds `lr`, the default is `LR_MIN_SHARE * lr`."""
     LR_MIN_SHARE: ClassVar[float] = 0.1
 
     lr: AboveZero = 3e-3
-    lr_min: NonNegative = _LEFT_AWAY
-    """May be above `lr`: there are runs like that, from when LR_MIN was taken whatever `lr` was."""
+    """Learning rate after warmup."""
+    lr_min: NonNegative = _OMITTED
+    """Final learning rate. The default is 3e-4, or `lr` / 10 if `lr` is lower; for SGD it is 0.01,
+    or `lr` if lower. Only runs from earlier releases may have it above `lr`.
+    """
     warmup_steps: Natural = 10
+    """Steps of linear warmup."""
     clip_norm: NonNegative = 1.0
-    """Bound on the gradient's norm over the whole model; 0 turns clipping off."""
+    """Maximum gradient norm over the whole model; 0 disables clipping."""
     schedule: Literal["cosine", "wsd"] = "cosine"
     """Half a cosine, or warmup-stable-decay: a constant rate that falls linearly at the end."""
     decay_share: Annotated[float, Range(0.001, 1.0)] = 0.7
     """With `wsd`, the share of the steps after the warmup in which the rate falls."""
 
     def __post_init__(self) -> None:
-        if self.lr_min == _LEFT_AWAY:
+        if self.lr_min == _OMITTED:
             usual = self.LR_MIN if self.lr >= self.LR_MIN else self.LR_MIN_SHARE * self.lr
             object.__setattr__(self, "lr_min", usual)
 
@@ -53,8 +57,11 @@ class AdamWSpec(ScheduleSpec):
 
     kind: Literal["adamw"] = "adamw"
     beta1: Fraction = 0.9
+    """Decay rate of the first moment."""
     beta2: Fraction = 0.95
+    """Decay rate of the second moment."""
     eps: AboveZero = 1e-8
+    """Added to the denominator for numerical stability."""
     weight_decay: NonNegative = 0.1
     """For matrices only; norms, biases and embeddings are not decayed."""
     state_bits: Literal[8, 32] = 32
@@ -74,7 +81,9 @@ class SgdSpec(ScheduleSpec):
     warmup_steps: Natural = 0
     clip_norm: NonNegative = 0.0
     momentum: Fraction = 0.9
+    """Momentum factor."""
     weight_decay: NonNegative = 1e-4
+    """L2 penalty."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,10 +95,13 @@ class MuonSpec(ScheduleSpec):
     embedding_scale: NonNegative = 3.0
     """The rate of embeddings, as a multiple of `lr`."""
     head_scale: NonNegative = 0.3
-    """The same for the output layer, norms and biases."""
+    """The rate of the output layer, norms and biases, as a multiple of `lr`."""
     momentum: Annotated[float, Range(0.0, 0.9999)] = 0.9
+    """Momentum factor."""
     beta2: Annotated[float, Range(0.0, 0.9999)] = 0.99
+    """Decay rate of Adam's second moment."""
     eps: AboveZero = 1e-8
+    """Added to Adam's denominator for numerical stability."""
     weight_decay: NonNegative = 0.02
     """For the hidden matrices only."""
 

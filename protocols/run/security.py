@@ -12,18 +12,24 @@ from murmura.protocols.verification.probation import AVERAGES_MAX
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SecuritySpec:
-    """Not hashed at its defaults, so that runs from before this table are what they were."""
+    """Verification and access control. At its defaults, this table does not affect the run ID."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("owner_key",)
 
     verify: bool = False
-    """Members sign what they hand in, recompute each other's work, and ban whoever has not done what it says. Mode collective."""
+    """Members sign and recompute each other's updates, and ban Byzantine peers. Requires
+    `collective` mode.
+    """
     validators: Annotated[int, Range(1, 16)] = 1
-    """Members that recompute another one's work after each average. More find a liar sooner, and train less meanwhile."""
+    """Members that recompute another's work after each round. More validators detect a Byzantine
+    peer sooner, but leave less time for training.
+    """
     probation: Annotated[int, Range(0, AVERAGES_MAX)] = 8
-    """Averages in which a newcomer's work is checked and not used. In so many of a new run everybody's work is checked."""
+    """Rounds in which a joining peer's work is checked but not used. All work is checked for this
+    many rounds at the start of a run.
+    """
     owner: Annotated[str, Size(0, 128)] = ""
-    """Id of the node whose owner says who may take part; empty: whoever has an invite."""
+    """ID of the node that manages the allowlist. If empty, any peer with an invite can join."""
     owner_key: Annotated[str, Size(0, 128)] = ""
     """The public key that may amend the run; empty: the run cannot be changed."""
 

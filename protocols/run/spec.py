@@ -39,19 +39,22 @@ TableT = TypeVar("TableT")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Common:
-    """What a run of any mode says. Unknown keys are errors, so a typing mistake cannot train silently."""
+    """Keys common to all modes. Unknown keys are errors, so that a typo cannot go unnoticed."""
 
     name: Annotated[str, Size(1, 64)]
+    """The run's display name."""
     mode: Annotated[str, Size(1, 32)] = DEFAULT_MODE
+    """`collective`, `pipeline`, `gossip` or `moe`, configured in the table of the same name."""
     seed: Natural = 0
-    """Fixes initial weights and which samples are in which batch."""
+    """Determines the initial weights and the samples in each batch."""
     data: DataSpec
+    """The training data. Its default kind is `text`."""
     model: ModelSpec = field(default_factory=ByteTransformerSpec)
     optimizer: OptimizerSpec = field(default_factory=AdamWSpec)
     training: TrainingSpec = field(default_factory=TrainingSpec)
     deadlines: DeadlineSpec = field(default_factory=DeadlineSpec)
     start: StartSpec | None = None
-    """Not hashed when there is none, so that runs from before this table are what they were."""
+    """Affects the run ID only if present."""
     security: SecuritySpec = field(default_factory=SecuritySpec)
 
 
@@ -75,13 +78,13 @@ class Revision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunSpec(_Common):
-    """One run. In the file and in its canonical form the table stands under the mode's name."""
+    """A validated run file: everything that the peers of a run must agree on."""
 
     LOCAL: ClassVar[tuple[str, ...]] = ("amendment",)
 
     amendment: Revision | None = None
     table: Any = field(default_factory=lambda: TABLES[DEFAULT_MODE]())
-    """The mode's own settings, a dataclass of the shape that `protocols.run.tables` has for the mode."""
+    """The mode's settings. A run file has them in the table named after the mode."""
 
     def __post_init__(self) -> None:
         shape = TABLES.get(self.mode)
@@ -142,11 +145,11 @@ class RunSpec(_Common):
 
     @property
     def first_step(self) -> int:
-        """What the run begins at: 0, or the step of the checkpoint that it goes on from."""
+        """The step at which the run starts: 0, or that of the `[start]` checkpoint."""
         return self.start.step if self.start is not None else 0
 
     def settings(self, shape: type[TableT]) -> TableT:
-        """Return the mode's table. Raises TypeError when the run has another mode: that is a bug of the caller."""
+        """Return the mode's table. Raises TypeError if the run has another mode."""
         if not isinstance(self.table, shape):
             raise TypeError(f"a run of mode {self.mode} has no {shape.__name__}")
         return self.table
@@ -171,9 +174,9 @@ class RunSpec(_Common):
         return self.run_id
 
     def canonical_bytes(self) -> bytes:
-        """Return the form that is hashed and sent: msgpack with every key present, in the order of the shapes.
+        """Return the msgpack encoding that is hashed and sent to peers.
 
-        Tables of other modes are absent, so that a new mode changes no run id.
+        It omits the tables of other modes, so adding a mode changes no run ID.
         """
         plain = encode_for_peers(self)
         plain[self.mode] = plain.pop("table")

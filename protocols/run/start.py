@@ -19,14 +19,14 @@ _HEX: Final = re.compile("[0-9a-f]{64}")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartSpec:
-    """`murmura checkpoints list` prints the three keys."""
+    """Initialize from another run's checkpoint. `murmura checkpoints list` prints this table."""
 
     run: Annotated[str, Size(64, 64)]
-    """RunID of the other run."""
+    """ID of the source run."""
     step: Annotated[int, Range(1, 2**30)]
-    """Of its checkpoint; this run counts on from it, in steps and in data."""
+    """Step of the checkpoint. The step count and data position continue from it."""
     sha256: Annotated[str, Size(64, 64)]
-    """`start_digest` of the checkpoint's files."""
+    """Hash of the checkpoint's file list."""
 
     def __post_init__(self) -> None:
         for key in ("run", "sha256"):

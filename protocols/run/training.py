@@ -10,31 +10,36 @@ from murmura.protocols.schema import Natural, Positive, Range, SchemaError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainingSpec:
-    """How much is trained, and how often the model is looked at."""
+    """Batch size, length of the run and evaluation."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes")
 
     batch: Annotated[int, Range(1, 1 << 24)] = 32
-    """Samples (for text: sequences) per optimizer step: of the whole run where peers share a step, else of each peer."""
+    """Samples or sequences per optimizer step: global in a pipeline or with `collective.recipe`,
+    otherwise per peer.
+    """
     steps: Positive = 120
-    """Optimizer steps: of the whole run where peers share a step, else of each peer."""
+    """Length of the run in optimizer steps of `batch` samples."""
     evaluate_every: Natural = 10
-    """Steps between held-out evaluations; 0 turns them off."""
+    """Steps between evaluations of the validation loss; 0 disables them."""
     evaluation_samples: Annotated[int, Range(1, 1 << 24)] = 16
+    """Validation samples per evaluation."""
     tokens: Natural = 0
+    """Length of the run in tokens, instead of `steps`."""
     passes: Annotated[float, Range(0.0, 1e6)] = 0.0
-    """The length in tokens or in passes over the data, in place of `steps`, which is derived."""
+    """Length of the run in passes over the data (epochs), instead of `steps`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadlineSpec:
-    """Bounds of deadlines; between them they follow what is observed."""
+    """Bounds of the timeouts, which adapt to observed response times."""
 
     floor_s: Annotated[float, Range(0.05, 600.0)] = 2.0
-    """No peer is suspected of silence sooner: covers a scheduler hiccup on a loaded home machine. Heartbeats come four times
-    in it, and no request is given less time than it."""
+    """Minimum timeout for requests and failure detection. It spans four heartbeats, and the default
+    tolerates scheduling delays on a busy machine.
+    """
     ceiling_s: Annotated[float, Range(0.1, 3600.0)] = 60.0
-    """However slow a peer has been, its partners do not wait longer."""
+    """Maximum wait for a peer that makes no progress."""
 
     def __post_init__(self) -> None:
         if self.floor_s > self.ceiling_s:
