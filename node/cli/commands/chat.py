@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import io
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -61,6 +63,8 @@ def command(
 
     sampling = Sampling(temperature=temperature, top_p=top_p, seed=seed)
     conversation = Conversation(model, sampling, system=system, max_tokens=max_tokens)
+    if isinstance(sys.stdin, io.TextIOWrapper):
+        sys.stdin.reconfigure(errors="replace")
     interactive = sys.stdin.isatty()
     for line in map(str.strip, _typed_lines() if interactive else sys.stdin):
         if line in ("/exit", "/quit", "/bye"):
@@ -68,6 +72,8 @@ def command(
         try:
             if line == "/clear":
                 conversation.clear()
+            elif re.fullmatch(r"/[a-z?]+", line):
+                click.echo(_KEYS, err=True)
             elif line:
                 _answer(conversation, line)
         except (NodeError, KeyboardInterrupt) as error:
@@ -83,7 +89,10 @@ def _typed_lines() -> Iterator[str]:
     click.echo(_KEYS, err=True)
     with suppress(EOFError):
         while True:
-            yield input("> ")
+            try:
+                yield input("> ")
+            except KeyboardInterrupt:
+                click.echo("\n(/exit or Ctrl-D quits)", err=True)
     click.echo()
 
 

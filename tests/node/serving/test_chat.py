@@ -1,11 +1,13 @@
 """`murmura chat`, and how it and `murmura serve` find their model."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import torch
 from click.testing import CliRunner
 
+from murmura.node.cli.commands.chat import _typed_lines
 from murmura.node.cli.entry import murmura
 from murmura.node.errors import ConfigError, NotRunningError
 from murmura.node.serving.conversation import Conversation
@@ -61,12 +63,37 @@ def test_a_conversation_with_an_export_equals_transformers(tmp_path, cli):
         assert shown_lines(result.stdout) == shown_lines(expected), result.exception
 
 
-def test_commands_and_escape_sequences(cli, monkeypatch):
+@pytest.fixture
+def script(monkeypatch):
     script = Scripted()
-    script.answer = b"\t\x1b[2J\0"
     monkeypatch.setattr(
         "murmura.node.serving.source.open_source", lambda *_, **__: Source(script.model, "a", "b")
     )
+    return script
+
+
+def test_help_and_mistyped_commands_do_not_reach_the_model(cli, script):
+    result = cli("chat", typed="/help\n/?\n/claer\n/etc is what?\n")
+    assert script.prompts == ["/etc is what?"]
+    assert result.stderr.count("/clear starts") == 3
+
+
+def test_undecodable_input_is_replaced(cli, script):
+    assert cli("chat", typed=b"caf\xe9\n").exit_code == 0
+    assert script.prompts == ["caf\ufffd"]
+
+
+def test_ctrl_c_at_the_prompt_discards_only_that_line(monkeypatch):
+    keys = ["one", KeyboardInterrupt, "two", EOFError]
+    monkeypatch.setattr("builtins.input", Mock(side_effect=keys))
+    try:
+        assert list(_typed_lines()) == ["one", "two"]
+    except KeyboardInterrupt:
+        pytest.fail("Ctrl-C ended the conversation")
+
+
+def test_commands_and_escape_sequences(cli, script):
+    script.answer = b"\t\x1b[2J\0"
     result = cli("chat", typed="one\n\ntwo\n/clear\nthree\n/exit\nfour\n")
     assert result.stdout == "\t\\x1b[2J\n" * 3
     assert script.prompts == ["one", "one\t\x1b[2J\ntwo", "three"]
