@@ -19,6 +19,7 @@ from murmura.node.run.fitting import Fitter, Setup
 from murmura.node.run.forecast import Machine, usable_machine
 from murmura.node.run.length import Length
 from murmura.node.run.new import CONTEXT, MUON_PASSES, PASSES, new_run
+from murmura.node.run.new_method import method_key
 from murmura.node.run.new_own import OwnData
 from murmura.node.run.new_tuned import TUNING_PASSES, new_tuned_run
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
@@ -64,6 +65,8 @@ class Choices:
     system_column: str = ""
     messages_column: str = ""
     own: OwnData | None = None
+    upload: float = 0.0
+    """Of each member, in bytes per second."""
 
     @property
     def length(self) -> Length:
@@ -72,6 +75,10 @@ class Choices:
 
 def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises ConfigError."""
+    if choices.upload and (choices.stages or choices.own):
+        raise ConfigError(
+            "an upload bandwidth chooses a method only without pipelines and own data"
+        )
     options, report = _data_options(pattern, choices), Report()
     try:
         model, has_weights, limits = _open_model(choices)
@@ -99,6 +106,11 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     else:
         text = _write_tuned(found, table, model, has_weights, choices, say)
     run = run_from_plain(tomllib.loads(text), source="the new run")
+    if choices.upload:
+        tokens = found.data.training_tokens / found.data.training_sequences
+        text += method_key(
+            run, choices.upload, cores=cores_available(), sample_tokens=tokens, say=say
+        )
     if len(run.canonical_bytes()) > RUN_BYTES_MAX:
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
     passes = run.training.steps * run.training.batch / found.data.training_sequences

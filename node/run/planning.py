@@ -19,6 +19,7 @@ from murmura.node.run.plan import (
     with_scaling,
 )
 from murmura.protocols.run import RunSpec
+from murmura.swarm.collective.load import best_method
 from murmura.swarm.mode_info import Scaling
 
 
@@ -36,6 +37,9 @@ class Planned:
     """For 1, 2, 4, ... machines, if they share the run's work."""
     useful_nodes: int | None = None
     """More machines than this gain little, as far as `scaling` goes."""
+    better_method: str | None = None
+    better_method_scaling: Scaling | None = None
+    """An outer method that beats the run's on these links, and its forecast."""
 
 
 def plans(
@@ -73,7 +77,10 @@ def plans(
     planned = [
         with_scaling(p, curve[-1], alone=alone) if p.mode == run.mode else p for p in planned
     ]
-    return Planned(alone, tuple(planned), tuple(impossible), curve, useful_nodes(curve))
+    result = Planned(alone, tuple(planned), tuple(impossible), curve, useful_nodes(curve))
+    method, row = best_method(run, nodes, machine)
+    is_better = row.speedup > curve[-1].speedup
+    return replace(result, better_method=method, better_method_scaling=row) if is_better else result
 
 
 def _measure_small_batch(run: RunSpec, config: NodeConfig, seconds: float) -> tuple[int, float]:

@@ -38,6 +38,9 @@ class SparseFormat:
         return (self.code_bytes + _SCALE_BYTES) / BLOCK
 
 
+UPDATES: Final = SparseFormat(KEPT, value_bits=2)
+
+
 def format_of_means(members: int, kept: int = KEPT) -> SparseFormat | None:
     """Return a format with room for every member's positions, or None if int8 is smaller."""
     form = SparseFormat(min(BLOCK, members * kept), _MEAN_BITS)

@@ -7,21 +7,18 @@ Positions are Elias-Fano coded: their low bits as they are, and their high bits 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import numpy as np
 import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from murmura.protocols.averaging.sparse import BLOCK, KEPT, SparseFormat, format_of_means
+from murmura.protocols.averaging.sparse import BLOCK, UPDATES, SparseFormat, format_of_means
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.averaging.codecs import CODECS, BlockCodec, Codec
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.tensors.wire import from_wire, to_wire
-
-_UPDATES: Final = SparseFormat(KEPT, value_bits=2)
 
 
 class TopK(BlockCodec):
@@ -29,7 +26,7 @@ class TopK(BlockCodec):
 
     block = BLOCK
 
-    def __init__(self, form: SparseFormat = _UPDATES) -> None:
+    def __init__(self, form: SparseFormat = UPDATES) -> None:
         self.name = f"top{form.kept}x{form.value_bits}"
         self._form = form
         self._top_level = (1 << (form.value_bits - 1)) - 1

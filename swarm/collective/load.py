@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
+from murmura.protocols.averaging.sparse import UPDATES, format_of_means
 from murmura.protocols.collective.planner import STANDBY_GAIN
 from murmura.protocols.collective.recipe import Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
@@ -15,13 +17,22 @@ _BYTES_PER_NUMBER: Final = {
     "float32": (4.0, 4.0), "float16": (2.0, 2.0), "bfloat16": (2.0, 2.0), "int8": (1.0, 1.0), "e3m0": (0.5, 1.0),
 }  # fmt: skip
 """To the peer that adds it up, and of the mean from there."""
-_ROUND_HOPS: Final = 7
-"""Messages in sequence: Join, Form, Agree, Begin, the parts, their means, and Have."""
+_SIGN_BYTES: Final = 1 / 8 + 2 / 256
+_EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.9, "sparseloco": 0.6}
+"""What a sample teaches, by method (docs/results.md). Lion measured above 1, but on one small model."""
+_ROUND_HOPS: Final = 9
+"""Messages in sequence: Join, Form, Agree, Begin, the parts, their means, Have, and two for the vote."""
 
 
 def round_bytes(run: RunSpec, nodes: int) -> float:
     """Return what each of so many nodes uploads to average the whole model once."""
-    per_parameter = sum(_BYTES_PER_NUMBER[run.settings(CollectiveSpec).codec])
+    spec = run.settings(CollectiveSpec)
+    per_parameter = sum(_BYTES_PER_NUMBER[spec.codec])
+    if spec.method == "lion":
+        per_parameter = 2 * _SIGN_BYTES
+    elif spec.method == "sparseloco":
+        means = format_of_means(nodes)
+        per_parameter = UPDATES.bytes_per_parameter + (means.bytes_per_parameter if means else 1)
     return trained_numbers(run) * per_parameter * (nodes - 1) / nodes
 
 
@@ -51,13 +62,23 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
     if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
         active, setup = 1, alone
     rate = sum(setup.targets) / setup.round_s
+    efficiency = _EFFICIENCY.get(run.settings(CollectiveSpec).method, 1.0) if active > 1 else 1.0
     return Scaling(
         nodes=nodes,
         active_nodes=active,
         samples_per_second=rate,
         seconds=(budget.steps - run.first_step) * budget.batch / rate,
-        speedup=setup.useful_samples_per_s / alone.useful_samples_per_s,
+        speedup=efficiency * setup.useful_samples_per_s / alone.useful_samples_per_s,
         local_batch=setup.batches[0],
         round_seconds=setup.round_s,
         sent_bytes_per_second=round_bytes(run, active) / setup.round_s,
     )
+
+
+def best_method(run: RunSpec, nodes: int, machine: Machine) -> tuple[str, Scaling]:
+    """Return the built-in outer method that reaches a given loss soonest, and its forecast."""
+    forecasts = {
+        method: scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
+        for method in _EFFICIENCY
+    }
+    return max(forecasts.items(), key=lambda item: item[1].speedup)

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from murmura.node.cli.commands.plan import Bandwidth
 from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, PeerIdType, text_options
 from murmura.node.run.new_own import OwnData
 from murmura.protocols.ids import PeerID
@@ -106,6 +107,11 @@ from murmura.protocols.ids import PeerID
     metavar="SIZE[,...]",
     help="Plan for machines with this much memory, e.g. 16GB. Several sizes create a pipeline with"
     " a stage for each. Requires --model. [default: this machine's]",
+)
+@click.option(
+    "--upload",
+    type=Bandwidth(),
+    help="Choose the outer method for this upload bandwidth, e.g. 5Mbit; see `murmura help methods`.",
 )
 @click.option(
     "--own-data",

@@ -8,12 +8,15 @@ import torch
 
 from benchmarks.byzantine.malicious import ATTACKS
 from benchmarks.virtual.swarm import Machine, simulate
+from examples.median_method import Median
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.codecs import CODECS, codec_of_means, decode_untrusted
 from murmura.swarm.calls import WireTensor
+from murmura.swarm.collective import methods
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.methods import method_named
+from murmura.swarm.data.errors import DataError
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
 from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
@@ -24,7 +27,7 @@ LEARNED = 0.8
 """The loss starts at 2.3."""
 
 
-@pytest.fixture(params=["diloco", "sparseloco", "lion"])
+@pytest.fixture(params=["diloco", "sparseloco", "lion", "median"])
 def run(request):
     table = replace(EARLIER.table, method=request.param, peers_to_start=3, early_share=0.25)
     return replace(EARLIER, table=table, model=replace(EARLIER.model, width=128))
@@ -104,3 +107,19 @@ def test_a_damaged_payload_is_refused_or_decodes_to_finite_values(run, members):
             assert decode_untrusted(codec, damaged, elements).isfinite().all()
         except RemoteProtocolError:
             continue
+
+
+def test_installed_methods_are_found_and_missing_ones_are_named(tmp_path, monkeypatch):
+    (info := tmp_path / "plugin-1.dist-info").mkdir()
+    (info / "METADATA").write_text("Name: plugin\nVersion: 1\n")
+    points = "[murmura.methods]\nmine = examples.median_method:Median\nbroken = no_such:Method\n"
+    (info / "entry_points.txt").write_text(points)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(methods, "_METHODS", dict(methods._METHODS))
+    assert method_named("mine") is Median
+    with pytest.raises(DataError, match="cannot be loaded: No module"):
+        method_named("broken")
+    with pytest.raises(DataError, match="not installed here; available: broken, diloco"):
+        method_named("os:system")
+    with pytest.raises(ValueError, match="exists already"):
+        methods.register_method("diloco", Median)

@@ -1,0 +1,30 @@
+import pytest
+
+from benchmarks.scaling.runs import new_file, parsed
+from murmura.node.errors import ConfigError
+from murmura.node.run.new_own import OwnData
+from murmura.swarm.collective.load import round_bytes
+from murmura.swarm.collective.methods import method_named
+from murmura.swarm.whole_model.forecast import trained_numbers
+from tests.attacks.small_run import small_run, write_text
+
+
+@pytest.mark.parametrize(("mbit", "method"), [(1000, "diloco"), (0.2, "lion")])
+def test_only_a_slow_link_changes_the_method(tmp_path, monkeypatch, mbit, method):
+    monkeypatch.setattr("murmura.node.run.creating.cores_available", lambda: 4)
+    text = new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000, upload=mbit * 1e6 / 8)
+    assert parsed(text).table.method == method
+
+
+def test_a_bandwidth_that_would_have_no_effect_is_refused(tmp_path):
+    with pytest.raises(ConfigError, match="upload bandwidth"):
+        new_file(tmp_path, {}, own=OwnData(), upload=1e5)
+
+
+@pytest.mark.parametrize("method", ["sparseloco", "lion"])
+@pytest.mark.parametrize("nodes", [2, 8, 64])
+def test_forecasts_have_the_codecs_sizes(tmp_path, method, nodes):
+    run, codec = small_run(tmp_path, method=method), method_named(method).codec
+    specs = *codec.specs(1 << 20), *codec.of_means(nodes).specs(1 << 20)
+    expected = sum(spec.byte_count for spec in specs) / (1 << 20) * (nodes - 1) / nodes
+    assert round_bytes(run, nodes) / trained_numbers(run) == pytest.approx(expected, rel=0.01)
