@@ -26,7 +26,7 @@ from murmura.protocols.moe.messages import Output
 
 MEASURED_S: Final = 120.0
 _FALSE: Final = "false"
-_FOUND: Final = "its experts are of no use"
+_FOUND: Final = "adopting the experts of a faulty host"
 _START_S: Final = 180.0
 _LOOK_S: Final = 1.0
 

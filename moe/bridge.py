@@ -39,7 +39,7 @@ class Bridge:
 
     async def _run(self, fn: Callable[..., Awaitable[Result]], *args: Any) -> Result:
         if self._closed:
-            raise BridgeClosedError("the node is leaving the run, or starts its part of it again")
+            raise BridgeClosedError("the node is leaving the run or restarting its training")
         with trio.CancelScope() as scope:
             self._scopes.add(scope)
             try:

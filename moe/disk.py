@@ -199,12 +199,12 @@ class ExpertDisk:
         try:
             offer = decode(SnapshotOffer, unpack_untrusted(manifest.note_bytes))
         except (SchemaError, RemoteProtocolError) as error:
-            raise FileRefusedError("its note is no host's word") from error
+            raise FileRefusedError("its metadata is not a host's signed statement") from error
         of = (offer.uid, offer.age, offer.root)
         if of != (str(uid), manifest.order, snapshot.manifest.root):
             raise FileRefusedError("its host has signed for another state")
         if not self._context.verify(offer.host, signed_bytes(self._run, offer), offer.signature):
-            raise FileRefusedError("its host's signature is not its host's")
+            raise FileRefusedError("its host's signature is invalid")
         return Held(offer, snapshot)
 
     def _read_hosts(self) -> Mapping[ExpertUID, Sequence[Seen]]:

@@ -85,7 +85,7 @@ class Export:
         found = [own] + [await self.gossip.fetch_newest(who) for who, _ in neighbours]
         trunks = [vector for vector in found if vector is not None]
         if not trunks:
-            raise ExportRefusedError("no trunk is finite just now")
+            raise ExportRefusedError("every trunk has non-finite values")
         return trunks
 
     async def _expert(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
@@ -96,7 +96,7 @@ class Export:
         fetch = Fetch(
             resources.caller, resources.codec, self.keeper.expected, part=part_name(uid), version=None,
         )  # fmt: skip
-        problem = "nobody hosts it"
+        problem = "it has no host"
         for _ in range(_TRIES):
             hosts = [
                 host_record.peer
@@ -134,7 +134,7 @@ class _Whole:
     async def finish(self) -> StartSpec:
         """Write the trunk, and return what names all of it."""
         if not self.step:
-            raise ExportRefusedError("nothing is trained yet that another run could begin from")
+            raise ExportRefusedError("there is no trained model to checkpoint yet")
         await self.add(TRUNK, self._trunk)
         run = str(self._context.run.run_id)
         return StartSpec(run=run, step=self.step, sha256=start_digest(self._files))

@@ -30,7 +30,7 @@ def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
 def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
     """Refuse what means nothing where experts are spread over nodes."""
     if node_options.stage is not None:
-        raise ValueError(f"the run {run.name} is not cut in stages: its nodes host experts")
+        raise ValueError(f"the run {run.name} has no stages: its nodes host experts")
 
 
 def check_data(run: RunSpec, path: str) -> str:
@@ -38,7 +38,7 @@ def check_data(run: RunSpec, path: str) -> str:
     from murmura.swarm.corpus.opening import open_text, token_count  # loads numpy
 
     assert isinstance(run.data, TextSpec)
-    return f"{token_count(open_text(run, path=path))} bytes, hash {run.data.sha256[:8]} as the run names it"
+    return f"{token_count(open_text(run, path=path))} bytes, hash {run.data.sha256[:8]} matches the run"
 
 
 def waits_for(section: Mapping[str, Any]) -> str:
@@ -62,7 +62,7 @@ def _percentiles(what: str, text: str) -> tuple[Metric, ...]:
 
 INFO: Final = ModeInfo(
     name=MODE,
-    summary="feed-forward layers are experts that live on the nodes; every node asks those it needs",
+    summary="feed-forward layers are mixtures of experts distributed over the nodes",
     build="murmura.moe.mode:MoeMode",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "experts_alive", "experts", "experts_hosted"),
@@ -73,37 +73,51 @@ INFO: Final = ModeInfo(
     measure="murmura.moe.measure:measure",
     metrics=(
         Metric(key="experts", help="Experts of the run."),
-        Metric(key="experts_alive", help="Experts whose host this node can name."),
+        Metric(key="experts_alive", help="Experts with a known host."),
         Metric(key="experts_hosted", help="Experts on this node."),
         Metric(key="experts_room", help="Experts that this node has room for."),
-        Metric(key="experts_created", counts=True, help="Experts begun here."),
+        Metric(key="experts_created", counts=True, help="Experts initialized on this node."),
         Metric(key="experts_adopted", counts=True, help="Experts taken from a dead host."),
-        Metric(key="experts_lost", counts=True, help="Experts begun anew: no snapshot was left."),
-        Metric(key="experts_given_up", counts=True, help="Experts left to a host with more right."),
+        Metric(
+            key="experts_lost",
+            counts=True,
+            help="Experts reinitialized because no snapshot survived.",
+        ),
+        Metric(
+            key="experts_given_up", counts=True, help="Experts yielded to a host with precedence."
+        ),
         Metric(key="experts_handed_over", counts=True, help="Experts given to another host."),
         Metric(key="experts_taken_over", counts=True, help="Experts received from another host."),
         Metric(
             key="experts_taken_back",
             counts=True,
-            help="Own experts, from disk, after a while away.",
+            help="Own experts restored from disk after a restart.",
         ),
         Metric(key="snapshots_kept", help="Snapshots of others' experts kept here."),
         Metric(key="snapshots_kept_bytes", help="Their size.", unit=Unit.BYTES),
         Metric(
             key="answers_looked_at",
             counts=True,
-            help="Answers held against the states of their expert.",
+            help="Spot checks of expert outputs.",
         ),
         Metric(key="hosts_found_false", counts=True, help="Hosts whose experts answered wrongly."),
-        Metric(key="steps_failed", counts=True, help="Batches given up."),
-        Metric(key="experts_missing", counts=True, help="Answers that a batch went on without."),
-        Metric(key="gradients_missing", counts=True, help="Gradients that an expert never took."),
+        Metric(key="steps_failed", counts=True, help="Abandoned batches."),
+        Metric(
+            key="experts_missing",
+            counts=True,
+            help="Expert responses missing from completed batches.",
+        ),
+        Metric(
+            key="gradients_missing", counts=True, help="Gradients that an expert did not accept."
+        ),
         Metric(key="calls", counts=True, help="Calls of experts."),
-        Metric(key="calls_absent", counts=True, help="Calls that nobody answered."),
-        Metric(key="calls_hedged", counts=True, help="Calls asked a second time, to be quicker."),
-        *_percentiles("call", "Time of a call of an expert."),
+        Metric(key="calls_absent", counts=True, help="Unanswered expert calls."),
+        Metric(key="calls_hedged", counts=True, help="Hedged expert calls."),
+        *_percentiles("call", "Latency of an expert call."),
         *_percentiles("search", "Time of a beam search for experts."),
-        Metric(key="staleness", help="Steps an expert made while a batch was away, the mean."),
+        Metric(
+            key="staleness", help="Mean expert steps between a batch's forward and backward passes."
+        ),
         Metric(key="stale_refused", counts=True, help="Gradients refused as too old."),
         Metric(key="averages", counts=True, help="Averages of the trunk with other trainers'."),
     ),
@@ -118,6 +132,6 @@ INFO: Final = ModeInfo(
     stored_model="murmura.moe.stored:stored_model",
     name_in_model="murmura.moe.model:name_in_model",
     options={
-        "checkpoint": "also write a whole checkpoint, moments and all, to this node's disk: another run can begin from it"
+        "checkpoint": "also store a complete checkpoint with optimizer state on this node, from which another run can start"
     },
 )

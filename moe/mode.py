@@ -303,7 +303,7 @@ class MoeMode:
                     evaluated=lambda evaluation: setattr(self, "_evaluation", evaluation),
                     averaged=lambda averaging: None,
                     rolled_back=lambda: log.warning(
-                        "the trunk was not finite: back to the last good one"
+                        "the trunk has diverged: rolled back to the last finite state"
                     ),
                     stepped=functools.partial(self._stepped, trunk),
                     look=self._presence.look_now,
@@ -316,7 +316,7 @@ class MoeMode:
                     await nursery.start(self._gossip.run)
                     self._tell_nodes()
             except* BridgeClosedError:
-                log.debug("a batch was given up: this part of the node is ending")
+                log.debug("batch abandoned: training is shutting down")
 
     async def _open_task(self, peer: ExpertPeer) -> MoeTask:
         """Without the data, wait for the end of the run, to fetch its model."""
@@ -499,11 +499,11 @@ class MoeMode:
         if not self._context.wishes.train or self._peer is None:
             return None
         if self._initial is not None and self._initial.problem:
-            return f"the checkpoint that the run begins from: {self._initial.problem}"
+            return f"the run's initial checkpoint: {self._initial.problem}"
         total = sum(map(len, self._grids))
         missing = f"{total - self._alive(self._peer)} of {total} experts that no node has"
         if self._returning_s > 0:
-            return f"{missing}; in {self._returning_s:.0f} s others take what its hosts have not brought back"
+            return f"{missing}; other nodes adopt the missing experts in {self._returning_s:.0f} s"
         return missing
 
     @property
@@ -570,7 +570,7 @@ class MoeMode:
         """Write the whole model as one file; with `checkpoint`, a whole checkpoint as well."""
         gossip, models, peer, keeper = self._gossip, self._models, self._peer, self._keeper
         if gossip is None or models is None or peer is None or keeper is None:
-            raise ExportRefusedError("this node does not train, or has not begun to")
+            raise ExportRefusedError("this node does not train, or has not started yet")
         if not (self._has_data or gossip.finished):
             raise ExportRefusedError("this node is still fetching the final model")
         assert self._resources is not None

@@ -211,9 +211,7 @@ class ExpertPlacing:
         self.core.restore(trio.current_time(), restored.seen, self.snapshots.kept)
         if restored.held:
             own = sum(held.offer.host == self._context.me for held in restored.held.values())
-            log.info(
-                "back with experts on disk: own=%d of_others=%d", own, len(restored.held) - own
-            )
+            log.info("found experts on disk: own=%d of_others=%d", own, len(restored.held) - own)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(
@@ -258,7 +256,7 @@ class ExpertPlacing:
 
     def _found_false(self, peer: PeerID) -> None:
         """Its experts answer what they should not, or nothing: go on without it for a while, and take them over."""
-        log.warning("its experts are of no use, they are taken over: peer=%s", peer)
+        log.warning("adopting the experts of a faulty host: peer=%s", peer)
         now_s = trio.current_time()
         self._peer.view.distrust(peer, now_s + DISTRUST_S)
         self._driver.feed(FoundFalse(now_s, peer))
@@ -298,13 +296,13 @@ class ExpertPlacing:
         for effect in self.core.handle(event):
             self._perform(effect)
         if before and not self.core.to_take_back:
-            log.info("own experts are back: taken_back=%d", self.core.taken_back)
+            log.info("own experts restored: taken_back=%d", self.core.taken_back)
 
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Create(uid, generation, lost):
                 if lost:
-                    log.error("expert lost, it begins anew: expert=%s", uid)
+                    log.error("expert lost, reinitializing it: expert=%s", uid)
                 self._start(self._create, uid, generation)
             case FindSnapshots(uid, nodes):
                 self._start(self._find_snapshots, uid, nodes)
@@ -376,7 +374,7 @@ class ExpertPlacing:
         try:
             state = await self._initial(uid)
         except StartMisfitError as error:
-            log.error("expert not begun: expert=%s reason=%s", uid, error)
+            log.error("expert not initialized: expert=%s reason=%s", uid, error)
             self._driver.feed(HostFailed(trio.current_time(), uid))
             return
         await self._host(uid, generation, state)
@@ -437,7 +435,7 @@ class ExpertPlacing:
         state = await fetch.run(donors)
         if state.root != offer.root:
             # Nobody's fault that could be told: who signed may have signed for something else.
-            raise FetchError("it is another state than the one that a host signed for")
+            raise FetchError("the state does not match its host's signature")
         return state
 
     # --- snapshots ---
@@ -568,7 +566,7 @@ class ExpertPlacing:
                 generation = await self._take_over(incoming.peer, offer)
                 return Answer(encode_message(Taken(generation > 0, generation)))
             case _:
-                raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing here")
+                raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 
     def _offer_untrusted(self, peer: PeerID, offer: SnapshotOffer) -> ExpertUID:
         """Check what a host says of its own expert. Raises Refusal, RemoteProtocolError."""
@@ -583,13 +581,13 @@ class ExpertPlacing:
         """Fetch a snapshot and keep it, in place of an older one. Raises Refusal, RemoteProtocolError."""
         uid = self._offer_untrusted(peer, offer)
         if self.core.draining:
-            raise Refusal("draining", "this node is leaving, and what it keeps with it")
+            raise Refusal("draining", "this node is leaving and cannot store backups")
         hosts = self._hosts(uid)
         verdict = self.snapshots.judge(uid, offer, hosts)
         if verdict == "overtaken":
             for host_record in hosts[:1]:  # it may be dead, and the directory not know it yet
                 self.suspect(host_record.peer)
-            raise Refusal("overtaken", "the directory does not name you as that expert's host")
+            raise Refusal("overtaken", "the DHT does not list you as that expert's host")
         if verdict != "fetch":
             return verdict == "kept"
         try:

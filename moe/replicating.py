@@ -207,7 +207,7 @@ class ReplicaPlacing:
             case StopServing(uid, generation):
                 expert = self._peer.server.experts.get(uid)
                 if expert is not None and expert.replica and expert.epoch == generation:
-                    log.info("no replica any more: expert=%s", uid)
+                    log.info("replica dropped: expert=%s", uid)
                     self._peer.server.remove(uid)
             case Release(uid, generation, peer):
                 self._start(self._release, uid, generation, peer)

@@ -204,7 +204,7 @@ class ExpertServer:
             case Average() if self.averaging is not None:
                 return await self.averaging(incoming, message)
             case _:
-                raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing here")
+                raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 
     async def forward(self, expert: Expert, x: Tensor) -> tuple[Tensor, Output]:
         """Apply an expert to rows (R, *row); also for a caller on this node. Raises Refusal, RemoteProtocolError."""
@@ -415,7 +415,7 @@ def _rows_untrusted(wire: WireTensor, row: tuple[int, ...], dtype: str) -> Tenso
             f"rows must be {dtype} of shape [1 to {ROWS_MAX}, {', '.join(map(str, row))}]"
         )
     if wire.data.nbytes != wire.spec.byte_count:
-        raise RemoteProtocolError("a tensor with another number of bytes than its shape says")
+        raise RemoteProtocolError("a tensor's size does not match its shape")
     return from_wire(wire)
 
 

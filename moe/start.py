@@ -25,9 +25,7 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
         has, lacks = (
             ("the checkpoint", "this run") if odd in found else ("this run", "the checkpoint")
         )
-        raise StartMisfitError(
-            f"{has} has {odd}, which {lacks} has not: the grids or layers differ"
-        )
+        raise StartMisfitError(f"{has} has {odd}, which {lacks} lacks: the grids or layers differ")
     for part, specs in needs.items():
         check_whole(specs, [found[part]])
 

@@ -42,7 +42,7 @@ class IdentityTakenError(ConfigError):
     def __init__(self, peer: object, path: object) -> None:
         super().__init__(
             f"another node runs with this node's identity ({peer}) and started before it: this one leaves",
-            f"an identity is one node's: stop the other one, or move {path} away to get a new identity here",
+            f"each node needs its own identity: stop the other one, or move {path} away to get a new identity here",
         )
 
 
@@ -63,7 +63,7 @@ class LostError(NodeError):
         more = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
         super().__init__(
             f"left, but {part}{more} could not be written: {reason}",
-            "what other nodes hold goes on there, the rest from the checkpoints before: `murmura checkpoints list`",
+            "other nodes keep their state, and the rest resumes from earlier checkpoints: `murmura checkpoints list`",
         )
 
 

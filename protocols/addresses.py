@@ -41,7 +41,7 @@ def address_problem(text: str) -> str | None:
             continue
         check = _VALUES.get(name)
         if check is None:
-            return f"it has {name!r} where the name of a protocol is due, such as ip4, dns4, tcp, udp or p2p"
+            return f"it has {name!r} instead of a protocol name such as ip4, dns4, tcp, udp or p2p"
         if position + 1 >= len(parts):
             return f"nothing follows /{name}"
         problem = check(parts[position + 1])
@@ -49,7 +49,9 @@ def address_problem(text: str) -> str | None:
             return problem
         position += 2
     return (
-        None if len(parts) >= 4 else "it must say where and by what, like /ip4/203.0.113.7/tcp/4001"
+        None
+        if len(parts) >= 4
+        else "it needs a host and a transport, like /ip4/203.0.113.7/tcp/4001"
     )
 
 
@@ -65,7 +67,7 @@ def announce_problem(address: str) -> str | None:
     """Say why others cannot be told this multiaddr; None when they can."""
     if (problem := address_problem(address)) is not None:
         return problem
-    return "nobody can dial port 0: name the one that is open" if port_of(address) == 0 else None
+    return "port 0 cannot be dialled: give the open port" if port_of(address) == 0 else None
 
 
 def port_of(address: str) -> int | None:
@@ -126,14 +128,14 @@ def is_public(address: str) -> bool:
 
 def _port(value: str) -> str | None:
     good = value.isdigit() and len(value) <= 5 and int(value) <= 65_535
-    return None if good else f"{value!r} is no port: those go from 0 to 65535"
+    return None if good else f"{value!r} is not a port from 0 to 65535"
 
 
 def _ip4(value: str) -> str | None:
     try:
         ipaddress.IPv4Address(value)
     except ValueError:
-        return f"{value!r} is no IPv4 address"
+        return f"{value!r} is not an IPv4 address"
     return None
 
 
@@ -141,19 +143,19 @@ def _ip6(value: str) -> str | None:
     try:
         ipaddress.IPv6Address(value)
     except ValueError:
-        return f"{value!r} is no IPv6 address"
+        return f"{value!r} is not an IPv6 address"
     return None
 
 
 def _name(value: str) -> str | None:
-    return None if value and set(value) <= _LABEL else f"{value!r} is no name of a host"
+    return None if value and set(value) <= _LABEL else f"{value!r} is not a host name"
 
 
 def _peer(value: str) -> str | None:
     try:
         PeerID.from_text(value)
     except ValueError as error:
-        return f"{value!r} is no PeerID: {error}"
+        return f"{value!r} is not a PeerID: {error}"
     return None
 
 

@@ -88,7 +88,7 @@ def invite_from_text(text: str) -> Invite:
     checksum, payload = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
     if _checksum(payload) != checksum:
         raise InviteError(
-            "the checksum does not match: the invite was cut short or mistyped; copy it again"
+            "the checksum does not match: the invite was truncated or mistyped; copy it again"
         )
     return _from_payload(payload)
 
@@ -101,13 +101,11 @@ def check_address(address: str) -> PeerID:
         raise InviteError("an address has no spaces or control characters")
     parts = address.split("/")
     if len(parts) < 5 or parts[-2] != "p2p":
-        raise InviteError(
-            "an address must end in /p2p/<PeerID>, so that nobody else can answer for that peer"
-        )
+        raise InviteError("an address must end in /p2p/<PeerID>, which authenticates the peer")
     try:
         return PeerID.from_text(parts[-1])
     except ValueError as error:
-        raise InviteError(f"the address ends in something that is no PeerID: {error}") from error
+        raise InviteError(f"the address ends in an invalid PeerID: {error}") from error
 
 
 def dial_problem(address: str) -> str | None:
@@ -124,14 +122,14 @@ def _from_payload(payload: bytes) -> Invite:
     try:
         data = unpack_untrusted(payload)
     except RemoteProtocolError as error:
-        raise InviteError("the content is not what an invite holds") from error
+        raise InviteError("the invite's content is malformed") from error
     match data:
         case [bytes(run), [*addresses], bytes(run_key)] if all(
             isinstance(a, str) for a in addresses
         ):
             pass
         case _:
-            raise InviteError("the content is not what an invite holds")
+            raise InviteError("the invite's content is malformed")
     try:
         return Invite(run=RunID(run), addresses=tuple(addresses), run_key=run_key)
     except InviteError:

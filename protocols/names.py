@@ -17,9 +17,9 @@ MachineName: TypeAlias = Annotated[str, Size(0, NAME_MAX)]
 def name_problem(name: str) -> str | None:
     """Say what is wrong with a name; None when nothing is."""
     if len(name) > NAME_MAX:
-        return f"must have at most {NAME_MAX} letters"
+        return f"must have at most {NAME_MAX} characters"
     if not name.isprintable() or name != name.strip():
-        return "must be letters that can be seen, without spaces around them"
+        return "must be printable characters, without leading or trailing spaces"
     return None
 
 

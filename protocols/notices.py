@@ -102,7 +102,7 @@ class NoticePoll:
         if status != 200:
             raise NoticeError(f"the metadata server answered with status {status}")
         if len(body) > ANSWER_BYTES_MAX:
-            raise NoticeError("the metadata server answered with more than a notice has")
+            raise NoticeError("the metadata server's response is too large")
         try:
             text = body.decode("ascii").strip()
         except UnicodeDecodeError as error:
@@ -159,7 +159,7 @@ def _shown(value: object) -> str:
     return (
         ascii(value)[1:-1][:_SHOWN_MAX]
         if isinstance(value, str) and value
-        else "a time it does not name"
+        else "an unspecified time"
     )
 
 

@@ -19,8 +19,9 @@ PORTS_MAX: Final = 4
 """Dialled for one question; a node listens on one or two."""
 
 NO_WAY_IN: Final = (
-    "no member of this run can be dialled: nobody new gets in, and pairs that lose their connection stay apart;"
-    " a small public helper mends it (`murmura help operations`, At home)"
+    "no member of this run can be dialled: new peers cannot join, and lost"
+    " connections cannot be restored; add a small public helper (`murmura help"
+    " operations`, At home)"
 )
 
 T = TypeVar("T")

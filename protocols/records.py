@@ -109,7 +109,7 @@ def key_digest(key: str) -> bytes:
     """
     if not 0 < len(key) <= KEY_CHARACTERS_MAX:
         raise LocalProtocolError(
-            f"a directory key has 1 to {KEY_CHARACTERS_MAX} characters, not {len(key)}"
+            f"a DHT key has 1 to {KEY_CHARACTERS_MAX} characters, not {len(key)}"
         )
     return hashlib.sha1(key.encode()).digest()
 
@@ -120,7 +120,7 @@ def seal(signer: Signer, digest: bytes, statement: Statement) -> bytes:
         raise LocalProtocolError("a statement can only be sealed by its owner")
     if statement.value is not None and len(statement.value) > VALUE_BYTES_MAX:
         raise LocalProtocolError(
-            f"a directory value has at most {VALUE_BYTES_MAX} bytes, not {len(statement.value)}"
+            f"a DHT value has at most {VALUE_BYTES_MAX} bytes, not {len(statement.value)}"
         )
     if not 0.0 < statement.expires_s - statement.issued_s <= HORIZON_S:
         raise LocalProtocolError(f"a record expires within {HORIZON_S:.0f} s after it was issued")
@@ -145,7 +145,7 @@ def open_record_untrusted(
     try:
         record = decode(_Record, unpack_untrusted(raw))
     except (RemoteProtocolError, SchemaError) as error:
-        raise RecordRefusedError(Refusal.MALFORMED, "not a directory record") from error
+        raise RecordRefusedError(Refusal.MALFORMED, "not a DHT record") from error
     statement = record.statement
     _check_bounds(statement, owner, now_s)
     if not verify(statement.owner, _signed_bytes(digest, statement), record.signature):
@@ -237,7 +237,7 @@ def _check_bounds(statement: Statement, owner: bytes, now_s: float) -> None:
     if statement.value is not None and len(statement.value) > VALUE_BYTES_MAX:
         raise RecordRefusedError(Refusal.TOO_LARGE, f"a value of {len(statement.value)} bytes")
     if statement.owner != owner:
-        raise RecordRefusedError(Refusal.FOREIGN, "a record filed under somebody else's sub-key")
+        raise RecordRefusedError(Refusal.FOREIGN, "a record stored under another peer's sub-key")
     if statement.expires_s <= statement.issued_s:
         raise RecordRefusedError(Refusal.MALFORMED, "a record that expires before it is issued")
     if statement.expires_s <= now_s:

@@ -192,9 +192,9 @@ class StateFetch(Generic[StepT]):
         self.wake_at_s = math.inf
         donors = tuple(p for p in self._donors if p not in self._refused)
         if not donors:
-            return self._give_up("no peer is left that could give it")
+            return self._give_up("no remaining peer can supply it")
         if self._root == b"":
-            return self._give_up("a step went by, and nobody vouched for the state before it")
+            return self._give_up("a step completed before the preceding state was confirmed")
         return [FetchFrom(donors)]
 
     def _take(self, fetched: Fetched) -> list[Effect]:
@@ -222,7 +222,7 @@ class StateFetch(Generic[StepT]):
             return self._load()
         if self._root is None:
             return []
-        return self._give_up("a step went by, and nobody vouched for the state before it")
+        return self._give_up("a step completed before the preceding state was confirmed")
 
     def _load(self) -> list[Effect]:
         self._phase = _Phase.LOADING
@@ -242,7 +242,7 @@ class StateFetch(Generic[StepT]):
             self._kept_bytes += event.byte_count
         is_full = self._kept_bytes > self._kept_bytes_max or self._disk_bytes_left < 0
         if len(self.kept) >= _KEPT_STEPS_MAX or (self.kept and is_full):
-            return self._give_up("it took more steps than are kept meanwhile")
+            return self._give_up("the transfer took more steps than are buffered")
         self.kept.append(event.step)
         return []
 

@@ -125,9 +125,7 @@ class Metric:
         return self.name or self.key
 
 
-MERGED: Final = {
-    "merged": "in a run that trains adapters: write the whole model, with what they have learned in it"
-}
+MERGED: Final = {"merged": "in a LoRA run: write the whole model with the adapters merged into it"}
 """An option of `murmura export`, for modes that train such."""
 EXPORT_OPTIONS: Final = {
     **MERGED,

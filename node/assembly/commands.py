@@ -26,7 +26,7 @@ from murmura.swarm.huggingface.folder import is_gguf
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0
 BAN_S_MAX: Final = 10 * PAUSE_S_MAX
-_WHOLE_ID: Final = "`murmura peers` has the whole ids"
+_WHOLE_ID: Final = "`murmura peers` lists the full IDs"
 
 
 def command_table(node: Node) -> dict[str, Handler]:
@@ -146,8 +146,8 @@ class _Commands:
         if not await trio.Path(path.parent).is_dir():
             raise ControlError(
                 "bad-params",
-                f"the folder {path.parent} does not exist",
-                "make it, or name a path in another one",
+                f"the directory {path.parent} does not exist",
+                "create it, or choose another path",
             )
         spec = self._node.membership.spec
         is_folder = (
@@ -157,7 +157,7 @@ class _Commands:
         if await there.exists() and not await (there.is_dir if is_folder else there.is_file)():
             what = "folder" if is_folder else "file"
             raise ControlError(
-                "bad-params", f"{path} is there, and is no {what}", "name another one"
+                "bad-params", f"{path} exists and is not a {what}", "choose another path"
             )
         for member in self._node.services.members:
             if isinstance(member.service, Trains):

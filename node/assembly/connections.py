@@ -51,7 +51,7 @@ class Connections:
             await trio.sleep(LOOK_EVERY_S)
             now, now_asleep_s = own_addresses(), slept_s()
             if now != here:
-                log.info("this machine has other addresses: %s", ", ".join(now) or "none")
+                log.info("this machine's addresses changed: %s", ", ".join(now) or "none")
             elif now_asleep_s - asleep_s > SLEPT_S:
                 log.info("this machine slept: seconds=%.0f", now_asleep_s - asleep_s)
             elif trio.current_time() - max(checked_s, self._node.rates.heard_s) < PING_EVERY_S:
@@ -79,7 +79,7 @@ class Connections:
             with suppress(PeerUnreachableError):
                 await node.host.disconnect(peer)
         if silent:
-            log.info("connections that led nowhere are made anew: peers=%d", len(silent))
+            log.info("reopening dead connections: peers=%d", len(silent))
             self._replaced += len(silent)
             node.life.redial.set()
         node.duplicate.look()  # which announces our addresses, too

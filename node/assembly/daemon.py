@@ -322,7 +322,7 @@ def _say_ready(node: Node, supervisor: Supervisor, *, aloud: bool) -> None:
             sys.stdout.flush()
         if not invite.addresses:
             log.warning(
-                "this invite names no address: without a network nobody can join through it"
+                "this invite names no address: peers cannot join while this machine has no network"
             )
     log.info(
         "ready: peer_id=%s socket=%s after_s=%.2f descriptors_max=%d",

@@ -69,7 +69,7 @@ class Helper:
                 for peer in node.rng.sample(list(peers), min(ASKED_MAX, len(peers))):
                     nursery.start_soon(self._look, peer)
             if waited and self.beginning.begun:
-                log.info("the run has begun")
+                log.info("the run has started")
                 write_atomically(self._begun, b"")
             await trio.sleep(LOOK_EVERY_S if self.beginning.begun else LOOK_WAITING_S)
 
@@ -81,7 +81,7 @@ class Helper:
         return progress | {key: list(progress[key]) for key in ("problems", "warnings")}
 
     def progress(self) -> Progress:
-        waits = None if self.beginning.begun else "a node that hosts: it begins the run"
+        waits = None if self.beginning.begun else "a hosting node to start the run"
         return Progress(role="helps", step=self._step, waiting_for=waits, resting=True)
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:

@@ -97,11 +97,11 @@ class Joining:
         if node.membership.first or founder_of(node.membership.named) != node.peer_id:
             node.founding_known.set()
         elif node.membership.was_with_others:
-            log.info("begins the run anew only if nobody who was named is in it any more")
+            log.info("restarts the run only if none of the known peers is still in it")
         if not node.membership.first and not node.membership.targets(node.peer_id):
             log.warning(
-                "others were in this run when this node left it, and none of their addresses is known: waiting to be"
-                " dialled; --bootstrap ADDRESS reaches one, --new-swarm begins the run again"
+                "this run had other members, but their addresses are unknown: waiting to be"
+                " dialled; --bootstrap ADDRESS reaches one, --new-swarm restarts the run"
             )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._count_peers)
@@ -166,7 +166,7 @@ class Joining:
             return
         if decision is Founding.BEGIN:
             membership.first = True
-            node.life.joined("begins the run: nobody who was named is in it")
+            node.life.joined("starting the run: none of the known peers is in it")
         node.founding_known.set()
 
     async def _dial_all(self) -> bool:
@@ -231,9 +231,9 @@ class Joining:
             try:
                 node.membership.learn(reply.canonical)
             except UnknownRunError as error:
-                hint = "install the version of murmura, or the program, that the others have"
+                hint = "install the version of Murmura that the other members use"
                 node.fatal = ConfigError(error.reason, hint)
-                node.life.leave("the run is of a kind that this program does not know")
+                node.life.leave("this version of Murmura does not support the run")
                 raise
             node.run_known.set()
         node.network.peer_connected()

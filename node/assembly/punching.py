@@ -125,18 +125,18 @@ class Punching:
             )
             ports = punch_reply_untrusted(answer.message).ports
         except CALL_FAILURES as error:
-            raise Refusal("busy", "the other peer does not want it now") from error
+            raise Refusal("busy", "the other peer declined") from error
         return Answer(encode(IntroduceReply(addresses=addresses_at(wanted, ports))))
 
     async def answer_punch(self, incoming: Incoming) -> Answer:
         """As the other end: dial who wants to be connected, once our own calls to it are answered."""
         request = punch_request_untrusted(incoming.message)
         if request.peer in (self._node.peer_id, incoming.peer):
-            raise Refusal("bad-request", "there is nobody to dial")
+            raise Refusal("bad-request", "there is no peer to dial")
         if self._nursery is None or self._dialling >= AT_ONCE:
-            raise Refusal("busy", "this node dials others just now", 5.0)
+            raise Refusal("busy", "this node is busy dialling other peers", 5.0)
         if not await self._nursery.start(self._dial_back, request):
-            raise Refusal("busy", "a call is under way", 5.0)
+            raise Refusal("busy", "a call is in progress", 5.0)
         return Answer(encode(PunchReply(ports=ports_of(self._node.host.addresses()))))
 
     async def _dial_back(

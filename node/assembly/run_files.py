@@ -47,8 +47,8 @@ _PATIENCE_S: Final = 5.0
 """Members that have just started are still reading what they are going to give."""
 _DONORS_MAX: Final = 16
 _WHAT_HELPS: Final = {
-    "model": "--model FOLDER names it where you have it",
-    "text": "--data PATH names it where you have it; a member of a public run gives it with --share-text",
+    "model": "pass a local copy with --model FOLDER",
+    "text": "pass a local copy with --data PATH; members of a public run serve it only with --share-text",
 }
 
 
@@ -116,7 +116,7 @@ class RunFiles:
             try:
                 await self._sparse.complete(await self._donors())
             except FetchError as error:
-                raise DataError(f"no member gives the rest of the base model: {error}") from error
+                raise DataError(f"no member serves the rest of the base model: {error}") from error
 
     @property
     def is_partial(self) -> bool:
@@ -180,7 +180,7 @@ class RunFiles:
 
     def _progress(self, what: str, done: int, total: int) -> None:
         self.problem = ""  # somebody gives it by now
-        self._told(f"fetches the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
+        self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
     async def _donors(self) -> list[PeerID]:
         donors = sorted(await self._node.host.peers())
@@ -190,7 +190,7 @@ class RunFiles:
     async def _retry(self, what: str, fetch: Callable[[Sequence[PeerID]], Awaitable[None]]) -> None:
         began_s = trio.current_time()
         while True:
-            self._told(f"fetches the run's {what}")
+            self._told(f"downloading the run's {what}")
             try:
                 await fetch((await self._donors())[:_DONORS_MAX])
             except DataError as error:
@@ -200,10 +200,10 @@ class RunFiles:
                     raise _NotNeededError from error
                 if trio.current_time() > began_s + _PATIENCE_S:
                     self._say(
-                        f"the run's {what} is not here, and no member gives it ({error}): {_WHAT_HELPS[what]}"
+                        f"the run's {what} is not on this machine, and no member serves it ({error}): {_WHAT_HELPS[what]}"
                     )
             except OSError as error:
-                self._say(f"the run's {what} cannot be kept: {error.strerror or error}")
+                self._say(f"the run's {what} cannot be stored: {error.strerror or error}")
             else:
                 return
             await trio.sleep(_AGAIN_S)
@@ -237,7 +237,7 @@ class RunFiles:
                     await trio.to_thread.run_sync(self._write_text, own, data)
                     await node.given.offer(own, data.sha256)
         except (DataError, OSError) as error:  # who trains meets the same, and says so
-            log.info("not given to members: %s", error)
+            log.info("not served to members: %s", error)
 
     async def _give_model(self, model: HuggingFaceSpec) -> None:
         folder = Path(model.folder)

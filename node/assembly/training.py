@@ -207,7 +207,7 @@ class TrainingService:
             self._refused = refused_pattern(node.run, node_options) or ""
         if self._refused:
             log.error("does not train: %s", self._refused)
-            node.life.needs_state(self.name, "waits for leave to read the run's text")
+            node.life.needs_state(self.name, "waiting for permission to read the run's text")
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
             if not isinstance(node.run.data, TextSpec | OwnDataSpec):

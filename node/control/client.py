@@ -60,12 +60,12 @@ class ControlClient:
             self._socket.close()
             raise NotRunningError(
                 f"no murmura daemon answers at {path}",
-                "start one with `murmura run`, or name its folder with --state-dir",
+                "start one with `murmura run`, or name its directory with --state-dir",
             ) from error
         except PermissionError as error:
             self._socket.close()
             raise PermissionRefusedError(
-                f"the daemon at {path} belongs to another user", "only its owner may speak to it"
+                f"the daemon at {path} belongs to another user", "only its owner can control it"
             ) from error
         except OSError as error:
             self._socket.close()
@@ -129,11 +129,11 @@ class ControlClient:
             ) from error
         except (ConnectionError, EOFError) as error:
             raise NotRunningError(
-                f"the daemon at {self._path} went away while it was asked"
+                f"the daemon at {self._path} closed the connection during the request"
             ) from error
         except RemoteProtocolError as error:
             raise NodeError(
-                f"what listens at {self._path} is no murmura daemon: {error}"
+                f"the process at {self._path} is not a murmura daemon: {error}"
             ) from error
 
     def _receive(self, count: int, deadline_s: float) -> bytes:

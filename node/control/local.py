@@ -118,7 +118,9 @@ class LocalNode:
             if wanted(status):
                 return status
             time.sleep(2 * _POLL_S)
-        raise NodeError(f"the node was not as wanted after {timeout_s:g} s", self.tail())
+        raise NodeError(
+            f"the node did not reach the expected state in {timeout_s:g} s", self.tail()
+        )
 
     def family(self) -> set[int]:
         """Return the pids of the daemon and its children now, and remember them for `left_behind`."""

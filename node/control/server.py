@@ -94,7 +94,7 @@ def _refuse_living_socket(path: Path) -> None:
             return
     raise BusyError(
         f"another murmura daemon answers at {path}",
-        "give this one its own folder with --state-dir, or stop the other with `murmura drain`",
+        "give this one its own directory with --state-dir, or stop the other with `murmura drain`",
     )
 
 
@@ -129,7 +129,7 @@ class ControlServer:
                 try:
                     make_private_dir(path.parent, "--runtime-dir")
                     nursery.start_soon(self.serve, listen(path))
-                    log.warning("the control socket was gone, and is there again: path=%s", path)
+                    log.warning("recreated the missing control socket: path=%s", path)
                 except NodeError as error:
                     log.error("the control socket is gone: %s", error)
 

@@ -116,7 +116,7 @@ def _require_writable(folder: Path, *, make: bool) -> None:
     if not os.access(folder, os.W_OK | os.X_OK):
         raise NodeError(
             f"the model cannot be written to {folder}",
-            "start the demo in a folder of yours, or name one with --keep",
+            "start the demo in a writable directory, or name one with --keep",
         )
 
 

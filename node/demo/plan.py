@@ -51,4 +51,4 @@ def text_table(data: str) -> tuple[str, bytes]:
 
 def no_text(error: DataError) -> NodeError:
     """Say what to do about a text that cannot be trained on."""
-    return NodeError(str(error), "--data takes any text file or folder")
+    return NodeError(str(error), "--data takes any text file or directory")

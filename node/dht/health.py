@@ -82,11 +82,7 @@ class DirectoryHealth:
         elif self._had_peers:
             self.enter(DirectoryState.ISOLATED, "every peer of the DHT is gone", now_s)
         else:
-            reason = (
-                "no connected peer serves the directory"
-                if met.greetings
-                else "no peer is connected"
-            )
+            reason = "no connected peer serves the DHT" if met.greetings else "no peer is connected"
             self.enter(DirectoryState.JOINING, reason, now_s)
 
     def forget_clocks(self) -> None:
@@ -137,8 +133,10 @@ class DirectoryHealth:
 
 def _outcome(greeting: Greeting) -> str:
     if not greeting.answered:
-        return "serves no directory, or did not answer in time"
-    return "in one DHT with us" if greeting.sees_us else "answers, but cannot reach our directory"
+        return "does not serve the DHT, or timed out"
+    return (
+        "in one DHT with us" if greeting.sees_us else "responds, but cannot reach this node's DHT"
+    )
 
 
 def _refusals(counts: Statistics | None) -> Counter[str]:

@@ -83,7 +83,7 @@ class DhtLink:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         except RemoteProtocolError as error:
-            log.warning("dht process does not keep to its protocol: %s", error)
+            log.warning("dht process violated its protocol: %s", error)
         finally:
             self.give_up()
 

@@ -80,7 +80,7 @@ def exclusive(path: Path) -> Iterator[None]:
             who = f" (process {holder})" if holder.isdigit() else ""
             raise BusyError(
                 f"another murmura daemon{who} uses {path.parent}",
-                "give this one its own folder with --state-dir, or stop the other with `murmura drain`",
+                "give this one its own directory with --state-dir, or stop the other with `murmura drain`",
             ) from error
         file.truncate(0)
         file.write(str(os.getpid()))

@@ -59,7 +59,7 @@ class Identity:
             if mode & 0o077:
                 raise PermissionRefusedError(
                     f"the identity file {path} can be read by others (mode {mode:04o})",
-                    hint=f"if nobody has copied it, run: chmod {_MODE:o} {path}",
+                    hint=f"if it has not been copied, run: chmod {_MODE:o} {path}",
                 )
             raw = os.read(file, _FILE_BYTES + 1)
         finally:

@@ -86,12 +86,12 @@ class Paths:
 
 def make_private_dir(path: Path, flag: str = "--state-dir") -> None:
     """Make `path` (and its parents) and check that it is ours, writable, and closed to others."""
-    hint = f"make it yours (chown, chmod 700) or choose another folder with {flag}"
+    hint = f"take ownership (chown, chmod 700) or choose another directory with {flag}"
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         info = path.stat()
     except FileExistsError as error:
-        raise ConfigError(f"{path} is a file where a folder is needed", hint) from error
+        raise ConfigError(f"{path} is a file, but must be a directory", hint) from error
     except OSError as error:
         raise file_error(error, f"cannot create {path}", hint) from error
     if info.st_uid != os.geteuid():
@@ -168,7 +168,7 @@ def _xdg(environ: Mapping[str, str], name: str, fallback: str) -> Path:
         return Path(environ[name])
     if not _names_folder(environ, "HOME"):
         raise ConfigError(
-            f"neither {name} nor HOME names a folder",
+            f"neither {name} nor HOME names a directory",
             "set one of them, or choose a directory with MURMURA_STATE_DIR or `murmura run --state-dir DIR`",
         )
     return Path(environ["HOME"]) / fallback

@@ -48,7 +48,7 @@ class Supervisor:
                 sock.setblocking(False)
                 sock.sendto(text.encode(), address)
         except OSError as error:
-            log.debug("systemd was not told: %s", error)
+            log.debug("cannot notify systemd: %s", error)
 
 
 def stderr_is_journal(environ: Mapping[str, str] | None = None, fd: int = 2) -> bool:

@@ -22,9 +22,9 @@ _UNSEEN: Final = frozenset(
 )
 """Blanks that text copied from a web page or a letter brings along; nobody sees that they are none."""
 _SAID: Final = {
-    "Cannot overwrite a value": "this key is set twice: leave one of the lines away",
-    "Cannot declare": "this table stands there twice: put its lines together",
-    "Invalid value": "what stands behind = is neither a number, nor true or false, nor a text in quotes",
+    "Cannot overwrite a value": "this key is set twice: remove one of the lines",
+    "Cannot declare": "this table is defined twice: merge the two",
+    "Invalid value": "the value must be a number, true, false or a quoted string",
     "Invalid statement": "neither a [table] nor a key with = and a value",
 }
 """tomllib's words, which speak of its own work, in those of a person who writes the file."""
@@ -69,7 +69,7 @@ def read_toml_file(path: Path, what: str, *, bytes_max: int) -> TomlFile:
     except UnicodeDecodeError as error:
         line = raw.count(b"\n", 0, error.start) + 1
         raise ConfigError(
-            f"{path} is not valid TOML: line {line} is no UTF-8 ({error.reason})",
+            f"{path} is not valid TOML: line {line} is not UTF-8 ({error.reason})",
             "save the file as UTF-8",
         ) from error
     return _parsed(path, text)
@@ -112,7 +112,7 @@ def _parsed(path: Path, text: str) -> TomlFile:
             _check_drives(file)
             return file
         except RecursionError as error:
-            raise ConfigError(f"{path} is not valid TOML: lists in lists without end") from error
+            raise ConfigError(f"{path} is not valid TOML: lists are nested too deeply") from error
         except tomllib.TOMLDecodeError as error:
             place = _PLACE.search(str(error))
             if place is None or place[1] is None:
@@ -124,7 +124,7 @@ def _parsed(path: Path, text: str) -> TomlFile:
             lines[line] = f"{lines[line][:column]} {lines[line][column + 1 :]}"
             text = "\n".join(lines)
     raise ConfigError(
-        f"{path} is not valid TOML: it is full of blanks that are none", "type it anew"
+        f"{path} is not valid TOML: it contains non-ASCII whitespace", "replace it with spaces"
     )
 
 
@@ -133,7 +133,7 @@ def _check_drives(file: TomlFile) -> None:
     for number, line in enumerate(file.text.split("\n"), 1):
         if found := _DRIVE.match(line):
             raise ConfigError(
-                f"{file.path}, line {number}: a \\ in double quotes begins a code, in single ones it is itself",
+                f"{file.path}, line {number}: a \\ starts an escape sequence in double quotes, but not in single quotes",
                 f"write {found[1]}'{found[2]}'",
             )
 
@@ -146,7 +146,7 @@ def _explained(path: Path, line: str, number: int, error: Exception) -> ConfigEr
         return ConfigError(f"{path} is not valid TOML: line {number}: {problem}")
     hint = "" if _SECRET in line else "write " + ", or ".join(meant)
     if meant == ["#"]:
-        hint = "leave this line away"
+        hint = "remove this line"
     return ConfigError(f"{path} is not valid TOML: line {number}: {reason}", hint)
 
 

@@ -113,39 +113,39 @@ def _quoted(text: str) -> list[str]:
 
 _RULES: Final[tuple[tuple[str, Callable[[str], list[str]]], ...]] = (
     (
-        "quotes and minus signs must be those of the keyboard",
+        "quotes and minus signs must be ASCII",
         lambda line: [line.translate(_STRAIGHT)],
     ),
     (
-        "a number has a point before its decimals, and no other mark",
+        "numbers use a decimal point and no other separator",
         _value(_numbers),
     ),
     (
-        "what is switched on or off is true or false",
+        "a boolean is true or false",
         _value(lambda text: [_WORDS[text.lower()]] if text.lower() in _WORDS else []),
     ),
     (
-        "a key and its value stand on two sides of =",
+        "a key and its value are separated by =",
         lambda line: [re.sub(r"""^(\s*[\w.-]+)\s*(?::\s*|\s(?=["'\d\[]))""", r"\1 = ", line)],
     ),
     (
-        "a \\ in double quotes begins a code, in single ones it is itself",
+        "a \\ starts an escape sequence in double quotes, but not in single quotes",
         _value(lambda text: [re.sub(r'"([^"\']*\\[^"\']*)"', r"'\1'", text)]),
     ),
-    ("a line ends without a mark", lambda line: [re.sub(r"[;,]\s*$", "", line)]),
+    ("a line must not end in punctuation", lambda line: [re.sub(r"[;,]\s*$", "", line)]),
     ("a comment begins with #", lambda line: [re.sub(r"(^|\s)(//|;|--)", r"\1#", line, count=1)]),
     (
-        "``` belongs to the page that this was copied from",
+        "``` is Markdown, not TOML",
         lambda line: [re.sub(r"^\s*```.*", "#", line)],
     ),
     (
-        "the name of a table stands in brackets",
+        "a table name needs brackets",
         lambda line: [re.sub(r"^(\s*\[[\w.]+)\s*$", r"\1]", line)],
     ),
     (
-        "a text ends with the quote that it began with",
+        "a string needs matching quotes",
         _value(lambda text: [text + text[0]] if text[0] in "\"'" else []),
     ),
-    ("text stands in quotes", _value(_quoted)),
+    ("a string needs quotes", _value(_quoted)),
 )
 """What is wrong, and how to put it right; the most general come last."""

@@ -61,13 +61,13 @@ class Access:
         host = _name_of(asked.host)
         if not self._knows(host):
             return Refusal(
-                421, "this name is not the node's: use its IP address, or put it into `http_hosts`"
+                421, "unknown host name: use the node's IP address, or add the name to `http_hosts`"
             )
         if asked.origin and not _same_place(asked.origin, asked.host):
-            return Refusal(403, "asked from another page")
+            return Refusal(403, "cross-origin request refused")
         # A link to the page may be followed from anywhere; what another page loads on its own may not.
         if asked.fetch_site in ("cross-site", "same-site") and asked.fetch_mode != "navigate":
-            return Refusal(403, "asked from another page")
+            return Refusal(403, "cross-origin request refused")
         if self.token and asked.path != METRICS and not self.accepts(asked.tokens):
             return Refusal(401, "the token is missing or wrong: it is in the file `http-token`")
         return None

@@ -37,44 +37,64 @@ class _Figure:
 
 
 _NODE: Final = (
-    _Figure("healthy", ("healthy",), "1 while the node does what it should."),
+    _Figure("healthy", ("healthy",), "1 while the node is healthy."),
     _Figure(
-        "uptime_seconds", ("node", "uptime_seconds"), "Since the node started.", unit=Unit.SECONDS
+        "uptime_seconds",
+        ("node", "uptime_seconds"),
+        "Time since the node started.",
+        unit=Unit.SECONDS,
     ),
-    _Figure("state_seconds", ("life", "since_seconds"), "In the present state.", unit=Unit.SECONDS),
+    _Figure(
+        "state_seconds", ("life", "since_seconds"), "Time in the current state.", unit=Unit.SECONDS
+    ),
     _Figure("connected_peers", ("network", "peers"), "Peers with a live connection."),
     _Figure(
         "clock_skew_seconds",
         ("network", "clock_skew_seconds"),
-        "Against peers' clocks.",
+        "Offset from the peers' clocks.",
         unit=Unit.SECONDS,
     ),
-    _Figure("streams_served", ("network", "streams_served"), "Streams of peers that are open."),
-    _Figure("streams_refused", ("network", "streams_refused"), "Streams turned away.", True),
-    _Figure("faults", ("network", "faults"), "Broken rules that peers still known are blamed for."),
-    _Figure("held_bytes", ("network", "bytes_held"), "Held for peers' calls.", unit=Unit.BYTES),
-    _Figure("sent_bytes", ("network", "sent_bytes"), "Sent to peers.", True, unit=Unit.BYTES),
-    _Figure("received_bytes", ("network", "received_bytes"), "From peers.", True, unit=Unit.BYTES),
+    _Figure("streams_served", ("network", "streams_served"), "Open streams from peers."),
+    _Figure("streams_refused", ("network", "streams_refused"), "Refused streams.", True),
+    _Figure("faults", ("network", "faults"), "Protocol violations by known peers."),
+    _Figure(
+        "held_bytes", ("network", "bytes_held"), "Memory held for peers' calls.", unit=Unit.BYTES
+    ),
+    _Figure("sent_bytes", ("network", "sent_bytes"), "Bytes sent to peers.", True, unit=Unit.BYTES),
+    _Figure(
+        "received_bytes",
+        ("network", "received_bytes"),
+        "Bytes received from peers.",
+        True,
+        unit=Unit.BYTES,
+    ),
     _Figure("transport_restarts", ("network", "transport", "restarts"), "Restarts of p2pd.", True),
     _Figure(
         "memory_bytes",
         ("resources", "memory_bytes"),
-        "Resident, with the children.",
+        "Resident memory, including child processes.",
         unit=Unit.BYTES,
     ),
     _Figure(
-        "memory_limit_bytes", ("limits", "memory_max_bytes"), "No work above it.", unit=Unit.BYTES
+        "memory_limit_bytes",
+        ("limits", "memory_max_bytes"),
+        "Memory limit above which no new work is accepted.",
+        unit=Unit.BYTES,
     ),
     _Figure(
-        "cpu_seconds", ("resources", "cpu_seconds"), "With the children.", True, unit=Unit.SECONDS
+        "cpu_seconds",
+        ("resources", "cpu_seconds"),
+        "CPU time, including child processes.",
+        True,
+        unit=Unit.SECONDS,
     ),
-    _Figure("processes", ("resources", "processes"), "This one and its children."),
-    _Figure("open_files", ("resources", "descriptors"), "Descriptors in use."),
-    _Figure("open_files_limit", ("limits", "descriptors_max"), "Descriptors there may be."),
+    _Figure("processes", ("resources", "processes"), "Processes, including the daemon."),
+    _Figure("open_files", ("resources", "descriptors"), "Open file descriptors."),
+    _Figure("open_files_limit", ("limits", "descriptors_max"), "Limit on open file descriptors."),
     _Figure(
         "task_seconds",
         ("resources", "task_seconds"),
-        "How long the threads that compute have been at one task.",
+        "Duration of the current compute task.",
         unit=Unit.SECONDS,
     ),
     _Figure(
@@ -87,25 +107,25 @@ _NODE: Final = (
     _Figure(
         "checkpoint_age_seconds",
         ("services", "checkpoints", "age_seconds"),
-        "Of the newest one.",
+        "Age of the newest checkpoint.",
         unit=Unit.SECONDS,
     ),
     _Figure(
         "checkpoint_bytes",
         ("services", "checkpoints", "size_bytes"),
-        "Of all on disk.",
+        "Size of all checkpoints on disk.",
         unit=Unit.BYTES,
     ),
 )
 
 _TRAINING: Final = (
-    _Figure("in_run", ("in_run",), "1 while others count on this node."),
-    _Figure("step", ("step",), "Optimizer steps: of the run where peers share them."),
-    _Figure("steps", ("steps",), "Steps that the run wants."),
-    _Figure("loss", ("loss",), "Of training, lately."),
-    _Figure("held_out_loss", ("held_out_loss",), "Of the last evaluation."),
+    _Figure("in_run", ("in_run",), "1 while other peers depend on this node."),
+    _Figure("step", ("step",), "Completed optimizer steps; the run's, if peers share steps."),
+    _Figure("steps", ("steps",), "Length of the run in steps."),
+    _Figure("loss", ("loss",), "Recent training loss."),
+    _Figure("held_out_loss", ("held_out_loss",), "Latest validation loss."),
     _Figure("samples_per_second", ("samples_per_second",), "Samples trained on."),
-    _Figure("peers", ("peers",), "That take part as far as this node knows, itself included."),
+    _Figure("peers", ("peers",), "Known participants, including this node."),
     _Figure("resting", ("resting",), "1 while no step is due, and nothing is wrong."),
 )
 """Of `swarm.mode.Progress`, which every mode fills."""
@@ -116,7 +136,7 @@ def families(status: Status) -> Iterator[Family]:
     """Yield every family of metrics of a node with this status (node.assembly.status.build_status)."""
     yield _labelled(
         "node_info",
-        "Who this node is; always 1.",
+        "This node's identity; always 1.",
         {
             "peer_id": status["node"]["peer_id"],
             "version": status["node"]["version"],
@@ -125,7 +145,7 @@ def families(status: Status) -> Iterator[Family]:
             "mode": status["run"]["mode"] or "",
         },
     )
-    state = GaugeMetricFamily("murmura_state", "1 for the state that it is in.", labels=["state"])
+    state = GaugeMetricFamily("murmura_state", "1 for the node's current state.", labels=["state"])
     for name in LifeState:
         state.add_metric([name.value], float(status["life"]["state"] == name.value))
     yield state
@@ -195,9 +215,7 @@ def _figures(figures: Iterable[_Figure], data: Status) -> Iterator[Family]:
 
 
 def _loop_lag(status: Status) -> Iterator[Family]:
-    family = GaugeMetricFamily(
-        "murmura_loop_lag_seconds", "How late the event loop is.", labels=["percentile"]
-    )
+    family = GaugeMetricFamily("murmura_loop_lag_seconds", "Event loop lag.", labels=["percentile"])
     # Not `quantile`: Prometheus keeps that word for its own summaries.
     for percentile, key in (("50", "p50"), ("99", "p99"), ("100", "max")):
         family.add_metric([percentile], status["resources"][f"loop_lag_{key}_ms"] * _LOOP_LAG.scale)
@@ -205,7 +223,9 @@ def _loop_lag(status: Status) -> Iterator[Family]:
 
 
 def _services(services: Status) -> Iterator[Family]:
-    up = GaugeMetricFamily("murmura_service_up", "1 while it runs.", labels=["service"])
+    up = GaugeMetricFamily(
+        "murmura_service_up", "1 while the service is running.", labels=["service"]
+    )
     restarts = CounterMetricFamily(
         "murmura_service_restarts", "After failures.", labels=["service"]
     )

@@ -101,8 +101,8 @@ class Notices:
 
     async def _rest(self) -> None:
         log.warning(
-            "notices of %s: its metadata server is out of reach, so only a signal ends this node in good order; asked again"
-            " in %.0f min", self._cloud, REST_S / 60,
+            'notices of %s: the metadata server is unreachable, so only a signal stops this'
+' node gracefully; retrying in %.0f min', self._cloud, REST_S / 60,
         )  # fmt: skip
         self._in_vain = 0
         await trio.sleep(REST_S)
@@ -136,7 +136,7 @@ class Notices:
             except NoticeError as error:
                 problem = str(error)
             except (OSError, http.client.HTTPException) as error:
-                problem = f"the metadata server cannot be asked: {error or type(error).__name__}"
+                problem = f"the metadata server cannot be queried: {error or type(error).__name__}"
         self._asked += 1
         self._in_vain += 1
         if problem and problem != self._problem:

@@ -82,7 +82,7 @@ class PausingService:
     def pause(self, for_s: float | None) -> dict[str, Any]:
         """Pause because the owner says so. Raises NodeError when that cannot be kept for the next start."""
         if self.embedded:
-            raise NodeError("this node lives in a script: end the script instead")
+            raise NodeError("this node runs inside a script: end the script instead")
         self._core.ask(None if for_s is None else unix_s() + for_s)
         self._keep()
         self._look()
@@ -114,7 +114,7 @@ class PausingService:
             try:
                 self._keep()
             except NodeError as error:
-                log.warning("the pause is not kept for the next start: %s", error)
+                log.warning("cannot save the pause for the next start: %s", error)
         if because != self._because:
             self._because = because
             log.info("paused: %s" if because else "not paused any more%s", because or "")
@@ -156,5 +156,5 @@ def _read(path: Path) -> Kept:
     except FileNotFoundError:
         return Kept()
     except (OSError, RemoteProtocolError, SchemaError) as error:
-        log.warning("what was kept of a pause cannot be read: %s", error)
+        log.warning("the saved pause cannot be read: %s", error)
         return Kept()

@@ -24,8 +24,8 @@ def check_installed() -> None:
     """Raise ConfigError when the extra is missing, naming it."""
     if importlib.util.find_spec("libp2p") is None:
         raise ConfigError(
-            "asking a node from here needs the extra `light`: p2pd has no build for this system",
-            "install it as in the README, with `murmura[light]` in the place of `murmura`",
+            "querying a node needs the extra `light`: Murmura installs p2pd only on Linux",
+            "install it as in the README, with `murmura[light]` instead of `murmura`",
         )
 
 

@@ -174,7 +174,7 @@ class _Line:
             length |= (byte & 0x7F) << shift
             shift += 7
             if length > _ANSWER_BYTES_MAX or shift > 35:
-                raise EOFError("what it says is too long")
+                raise EOFError("its response is too long")
             if byte < 0x80:
                 return length
 

@@ -50,8 +50,8 @@ _LIMITS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, ten
 PIECE_BYTES: Final = PREFIX_BYTES + _LIMITS.header_bytes_max
 """Enough for one read: no frame of an honest answer is longer."""
 
-NOT_LIBP2P: Final = "what answers there is not a libp2p node that speaks Noise and Yamux"
-ANOTHER_PEER: Final = "another peer answers there than the address names"
+NOT_LIBP2P: Final = "the remote end is not a libp2p node with Noise and Yamux"
+ANOTHER_PEER: Final = "another peer answers there: its ID does not match the address"
 NO_STATUS: Final = "it answers, but is not a Murmura node that gives its status"
 HUNG_UP: Final = "it hung up before it answered"
 
@@ -69,7 +69,7 @@ class Target:
     @property
     def nobody(self) -> str:
         """What to say when no connection can be made."""
-        return f"nobody answers at {self.host} port {self.port}"
+        return f"no response from {self.host} port {self.port}"
 
 
 def read_target(address: str) -> Target:
@@ -150,7 +150,7 @@ class Question:
                 decode_welcome_untrusted(message[0])
                 self._wanted = FrameKind.REPLY
         except RemoteProtocolError as error:
-            raise UnavailableError(f"it does not keep to the protocol: {error.reason}") from error
+            raise UnavailableError(f"it violated the protocol: {error.reason}") from error
         return None
 
     def _next_message(self) -> tuple[Any] | None:

@@ -32,7 +32,7 @@ class ShortP2pd:
                 prefix="murmura-", dir=_folder_for_socket(), ignore_cleanup_errors=True
             )
         except OSError as error:
-            raise file_error(error, "cannot make a folder for temporary files") from error
+            raise file_error(error, "cannot create a temporary directory") from error
         folder = Path(self._folder.name)
         self.control_path = folder / "p2pd.sock"
         self._log = folder / "log"

@@ -29,7 +29,7 @@ def address_to_bytes(text: str) -> bytes:
     try:
         raw = bytes(Multiaddr(text).to_bytes())
         if not raw:
-            raise ValueError("an empty multiaddr leads nowhere")
+            raise ValueError("the multiaddr is empty")
         return raw
     except (MultiaddrError, ValueError) as error:
         raise ValueError(f"{text!a} is not a multiaddr such as /ip4/192.0.2.1/tcp/4001") from error
@@ -96,7 +96,7 @@ def split_peer(address: str) -> tuple[PeerID, str]:
     """Split `/ip4/.../p2p/<PeerID>` into who and where. Raises ValueError with the reason."""
     where, marker, peer = address.rpartition("/p2p/")
     if not marker or not where:
-        raise ValueError(f"{address!a} does not say whom to reach: it must end in /p2p/<PeerID>")
+        raise ValueError(f"{address!a} has no peer ID: it must end in /p2p/<PeerID>")
     return PeerID.from_text(peer), where
 
 

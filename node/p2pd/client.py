@@ -202,5 +202,5 @@ async def read_delimited(stream: UnixStream, kind: type[M]) -> M:
     try:
         message.ParseFromString(bytes(body))
     except DecodeError as error:
-        raise StreamClosedError("p2pd sent a message that is not one") from error
+        raise StreamClosedError("p2pd sent a malformed message") from error
     return message

@@ -62,7 +62,7 @@ class Dialler:
 
         async def introduced() -> None:
             if not (seen := await self.introduce(peer)):
-                raise P2pdRefusedError("nobody introduces us")
+                raise P2pdRefusedError("no peer can introduce this node")
             await self._client.connect(peer, seen)
             await self._was_punched(peer)
 

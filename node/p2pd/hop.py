@@ -100,7 +100,7 @@ def _fields(message: bytes) -> dict[int, int | bytes]:
                 size, at = _read_varint(message, at)
             value, at = message[at : at + size], at + size
             if at > len(message):
-                raise HopMessageError("a message that was cut short")
+                raise HopMessageError("a truncated message")
         else:
             raise HopMessageError("not a protobuf message")
         fields[key >> 3] = value
@@ -113,7 +113,7 @@ def _read_varint(message: bytes, at: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << 7 * index
         if byte < 0x80:
             return value, at + index + 1
-    raise HopMessageError("a number that does not end")
+    raise HopMessageError("an unterminated varint")
 
 
 def _varint(value: int) -> bytes:

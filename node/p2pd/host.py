@@ -462,7 +462,7 @@ class P2pdHost:
                 misses += 1
                 self._look_again.set()
             except P2pdRefusedError as error:
-                log.warning("p2pd does not say who is connected: %s", error)
+                log.warning("cannot list p2pd's connections: %s", error)
             else:
                 misses = 0
         log.warning("p2pd does not answer, or its sockets are gone; ending it: pid=%d", process.pid)

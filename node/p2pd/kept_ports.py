@@ -55,7 +55,7 @@ class KeptPorts:
             try:
                 write_atomically(self._path, bytes(msgpack.packb(self._kept)))
             except NodeError as error:
-                log.warning("the port is not kept for the next start: %s", error)
+                log.warning("cannot save the port for the next start: %s", error)
 
     def _before(self, asked: str) -> str | None:
         for kept in self._kept:
@@ -65,7 +65,7 @@ class KeptPorts:
             try:
                 self._check_free(address)
             except NodeError as error:
-                log.info("the port of before is not free: %s", error.reason)
+                log.info("the previous port is not free: %s", error.reason)
             else:
                 return address
         return None

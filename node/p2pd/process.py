@@ -80,7 +80,7 @@ class P2pdOptions:
             raise ConfigError(
                 f"the socket path {self.streams_path} has {len(longest)} bytes,"
                 f" more than {SOCKET_PATH_BYTES_MAX}",
-                hint="choose a shorter folder with --runtime-dir",
+                hint="choose a shorter path with --runtime-dir",
             )
 
 
@@ -112,7 +112,7 @@ class P2pdProcess:
 
     def last_lines(self) -> str:
         """Return what it said last, escaped."""
-        return " | ".join(list(self._lines)[-5:]) or "it said nothing"
+        return " | ".join(list(self._lines)[-5:]) or "no output"
 
     async def wait_ready(self, client: ControlClient, start_s_max: float) -> PeerID:
         """Wait until it answers on its control socket. Raises P2pdStartError when it ends or takes too long."""

@@ -39,7 +39,7 @@ def measure(
       folder: on the disk where checkpoints would be written.
     """
     if not info_of(run.mode).measure:
-        raise ConfigError(f"the mode {run.mode} does not say how to measure a machine for it")
+        raise ConfigError(f"the mode {run.mode} has no benchmark")
     be_nice(config.nice)
     cap_library_threads(config.compute_threads)
     began_s = time.monotonic()
@@ -60,11 +60,9 @@ def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[M
     try:
         yield from measure(run, config.data, seconds, **wanted)
     except DeviceError as error:
-        raise ConfigError(str(error), "`--device auto` takes what is here") from error
+        raise ConfigError(str(error), "`--device auto` selects an available device") from error
     except DataError as error:
-        raise ConfigError(
-            str(error), "--data says where the run's data is on this machine"
-        ) from error
+        raise ConfigError(str(error), "pass the location of the run's data with --data") from error
 
 
 def _written_per_s(folder: Path, block: bytes) -> float:

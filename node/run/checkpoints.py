@@ -98,7 +98,7 @@ class Checkpoints:
         """Write what is offered, until cancelled."""
         if self._config.new_swarm and not self._begun and self._folder.exists():
             where = await trio.to_thread.run_sync(self.put_aside)
-            log.warning("the run begins again; its checkpoints of before are in %s", where)
+            log.warning("restarting the run; its earlier checkpoints are in %s", where)
         if self.enabled and not self._begun:
             await trio.to_thread.run_sync(self._delete_drafts)
         self._begun = True
@@ -162,7 +162,9 @@ class Checkpoints:
             return
         if not self._offered.statistics().tasks_waiting_receive:
             self._skipped += 1
-            log.debug("checkpoint left out, the last is still being written: part=%s", part.name)
+            log.debug(
+                "checkpoint skipped, the previous one is still being written: part=%s", part.name
+            )
             return
         try:
             version, tensors, facts = await self._copy(part, compute)
@@ -383,12 +385,12 @@ class Checkpoints:
         log.debug("part not written, with details: part=%s", part, exc_info=error)
         problem = f"no checkpoint of {part} is written: {type(error).__name__}: {error}"
         if problem != self._part_problems.get(part):
-            log.error("%s; training goes on", problem)
+            log.error("%s; training continues", problem)
         self._part_problems[part] = problem
 
     def _note_problem(self, problem: str) -> None:
         if problem != self._disk_problem:
-            log.error("%s; training goes on", problem)
+            log.error("%s; training continues", problem)
         self._disk_problem = problem
 
     def _forget_old(self, needed: Sequence[str]) -> None:
@@ -404,7 +406,7 @@ class Checkpoints:
             )
             self._delete(gone)
         except Exception:
-            log.exception("old checkpoints are not tidied away")
+            log.exception("cannot remove old checkpoints")
 
     def _delete(self, gone: Sequence[Checkpoint]) -> None:
         """In a thread."""

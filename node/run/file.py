@@ -74,7 +74,7 @@ def _read_kept(path: Path) -> RunSpec:
         raise file_error(error, f"cannot read the run {path}", missing=ConfigError) from error
     except (ValueError, RemoteProtocolError) as error:
         raise ConfigError(
-            f"{path} is not what a node has kept of a run: {error}",
+            f"{path} is not a valid stored run: {error}",
             "pass the run file: `murmura run --run FILE`",
         ) from error
 
@@ -110,7 +110,7 @@ def _checked(
     if rates.lr_min > rates.lr and not known(run.run_id):
         raise ConfigError(
             f"{where('optimizer.lr_min')}: optimizer.lr_min: must not be above optimizer.lr ({rates.lr:g}), {rates.lr_min:g} is",
-            "leave lr_min away: it follows lr",
+            "omit lr_min to derive it from lr",
         )
     return run
 
@@ -139,7 +139,7 @@ def doubts(run: RunSpec) -> list[str]:
     if rates.lr_min > rates.lr:
         found.append(
             f"the learning rate of this run rises from {rates.lr:g} to {rates.lr_min:g}, which is optimizer.lr_min;"
-            " a run file with another name or seed begins one whose rate falls"
+            " change the name or seed to start a new run whose rate decays"
         )
     return found
 
@@ -216,8 +216,10 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     if node_options.data_folders is None or is_within(pattern, node_options.data_folders):
         return None
     return (
-        f"this run wants to read {pattern!a}, which nobody here has allowed; start this node with `murmura run --data PATH` if you"
-        " keep its text, with `murmura run --data-folders FOLDER` to allow runs to name files there, or with `murmura run --no-train`"
+        f"this run wants to read {pattern!a}, which is not allowed on this node; start it with"
+        " `murmura run --data PATH` if you have the text, with `murmura run"
+        " --data-folders FOLDER` to allow runs to name files there, or with `murmura"
+        " run --no-train`"
     )
 
 
@@ -228,14 +230,12 @@ def check_wishes(spec: RunSpec, node_options: NodeOptions) -> None:
     info = info_of(spec.mode)
     if node_options.device.startswith("cuda") and not info.takes_device:
         raise ConfigError(
-            f"the mode {spec.mode} computes on the processor", "use `murmura run --device cpu`"
+            f"the mode {spec.mode} runs only on the CPU", "use `murmura run --device cpu`"
         )
     try:
         info.check_wishes(spec, node_options)
     except ValueError as error:
-        raise ConfigError(
-            str(error), "leave the flag away, and the node chooses by itself"
-        ) from error
+        raise ConfigError(str(error), "omit the flag to let the node choose") from error
 
 
 def check_data(spec: RunSpec, path: str) -> str:

@@ -62,8 +62,8 @@ def who_gets(data: TextSpec, *, private: bool, shared: bool) -> str:
         more = more if isinstance(data, DocumentsSpec) else ""
         return f"{how}; each needs a copy of the same text: --data FOLDER{more}"
     if private:
-        return f"{how}; the run's text goes to whoever has it"
-    return f"{how}; the run is public, so its text goes to anybody who learns of it"
+        return f"{how}; anyone with the invite can download the run's text"
+    return f"{how}; the run is public, so anyone who finds it can download its text"
 
 
 def remember_model_folder(run: RunSpec, folder: Path) -> None:
@@ -79,4 +79,4 @@ def remember_model_folder(run: RunSpec, folder: Path) -> None:
             here.unlink()
         here.symlink_to(place)
     except OSError as error:  # training goes on without it
-        log.warning("the model's place is not kept for the next start: %s", error.strerror)
+        log.warning("cannot save the model's path for the next start: %s", error.strerror)

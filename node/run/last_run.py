@@ -61,7 +61,7 @@ def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
     try:
         write_atomically(paths.last_run, bytes(msgpack.packb(encode(last))))
     except NodeError as error:
-        log.warning("not kept for the next start: %s", error)
+        log.warning("not saved for the next start: %s", error)
 
 
 def with_last_run(effective: Effective) -> Effective:
@@ -74,7 +74,7 @@ def with_last_run(effective: Effective) -> Effective:
     if last is None or (gone and not _is_same_file(last.file, config.run)):
         return effective
     if gone:
-        log.warning("%s is gone: going on with the run that began with it", config.run)
+        log.warning("%s is gone: resuming the run that was created from it", config.run)
     kept = paths.kept_run(RunID(last.run))
     config = dataclasses.replace(
         config,

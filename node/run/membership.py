@@ -106,7 +106,7 @@ class Membership:
         try:
             write_atomically(self.folder / name, data)
         except NodeError as error:
-            log.warning("not kept for the next start: %s", error)
+            log.warning("not saved for the next start: %s", error)
 
     def targets(self, own: PeerID) -> list[str]:
         """Return everybody to dial, each once, ourselves left out."""
@@ -199,7 +199,7 @@ def resolve(
     others = not config.new_swarm and last_members(spec, folder) - {me}
     if invite is not None and not (addresses or remembered or others or config.new_swarm):
         raise ConfigError(
-            "this invite names no address, so it leads to nobody",
+            "this invite names no address",
             "ask for a fresh one, made while that node has a network, or name a peer with `murmura run --bootstrap MULTIADDR`",
         )
     if spec is not None:

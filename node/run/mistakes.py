@@ -60,8 +60,8 @@ def _misplaced(path: str, where: Callable[[str], str], data: dict[str, Any]) -> 
     table, _, key = path.rpartition(".")
     first = next(name for name, item in data.items() if isinstance(item, dict))
     return ConfigError(
-        f"{where(path)}: {key}: stands below [{table}], and so belongs to that table",
-        f"move this line up, above [{first}]: what stands in no table comes first",
+        f"{where(path)}: {key}: follows [{table}], so it belongs to that table",
+        f"move this line up, above [{first}]: top-level keys come first",
     )
 
 
@@ -119,6 +119,6 @@ def _hash_line(table: dict[str, Any], folder: Path | None) -> str:
     except (SchemaError, DataError):
         return usual
     lines = [] if kind or chosen == "text" else ['kind = "documents"']
-    return "for what is there now, write below [data]:\n  " + "\n  ".join(
+    return "to use the current data, write below [data]:\n  " + "\n  ".join(
         [*lines, f'sha256 = "{sha256}"']
     )

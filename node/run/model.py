@@ -30,9 +30,9 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
     try:
         about, tensors = read_export(file)
         if "model" not in about:
-            raise ConfigError(f"{file} does not say which network it is", "export it again")
+            raise ConfigError(f"{file} does not record its architecture", "export it again")
         if isinstance(about["model"], dict) and about["model"].get("kind") in ("mlp", "convnet"):
-            raise ConfigError(f"{file} tells images apart, and writes no text")
+            raise ConfigError(f"{file} is an image classifier and cannot generate text")
         own = next(
             (i.build_exported for i in MODES.values() if i.build_exported and i.name in about), ""
         )
@@ -63,5 +63,5 @@ def _open_folder(folder: Path) -> TokenTextModel:
         return open_folder(folder)
     except DataError as error:
         raise ConfigError(
-            str(error), "name what `murmura export` or `save_pretrained` wrote"
+            str(error), "pass the output of `murmura export` or `save_pretrained`"
         ) from error

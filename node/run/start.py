@@ -26,24 +26,24 @@ def start_lines(run: RunSpec, runs: Path) -> list[str]:
     start = run.start
     if start is None or run.phase_id != run.run_id:
         return []
-    lines = [f"begins from step {start.step} of run {start.run[:8]}"]
+    lines = [f"starts from step {start.step} of run {start.run[:8]}"]
     before = _run_here(runs / start.run, RunID.from_text(start.run))
     if before is None:
-        lines.append("that run's settings are not here, so what changed cannot be said")
+        lines.append("that run's settings are not available for comparison")
     else:
         lines += [f"changed: {key}: {change}" for key, change in differences(before, run).items()]
     try:
         whole = whole_here(start, checkpoints_for(start, runs / str(run.run_id)))
     except StartMissingError as error:
-        return [*lines, f"{error}: what is missing must be on the disks of others"]
+        return [*lines, f"{error}: other members must have the missing files"]
     module, _, name = info_of(run.mode).check_start.partition(":")
     try:
         getattr(importlib.import_module(module), name)(run, whole)
     except ValueError as error:
         raise ConfigError(
-            f"start: {error}", "keep [model] and [optimizer] of the run it goes on from"
+            f"start: {error}", "keep [model] and [optimizer] of the source run"
         ) from error
-    return [*lines, "the whole checkpoint is here and fits"]
+    return [*lines, "the checkpoint is complete and compatible"]
 
 
 def _run_here(folder: Path, run_id: RunID) -> RunSpec | None:

@@ -347,7 +347,7 @@ class Attachment:
                 try:
                     self.swarm.leave()
                 except NodeError as error:
-                    log.warning("the network had ended before: %s", error)
+                    log.warning("the node had already stopped: %s", error)
 
     @property
     def has_company(self) -> bool:
@@ -383,7 +383,7 @@ class Attachment:
         except NetworkEndedError as error:
             # Hours of somebody's training are worth more than its being common.
             self.is_here = False
-            log.warning("the network has ended, and training goes on alone: %s", error)
+            log.warning("the network has ended, and training continues alone: %s", error)
 
     def _waits(self) -> None:
         """Say once for what the script waits."""
@@ -419,8 +419,8 @@ def _run_of(swarm: Swarm) -> RunSpec:
         return swarm.run
     except NodeError as error:
         raise UnavailableError(
-            "nobody answers at the addresses of this invite, so friends were not found",
-            "is the program that printed it still running, and its port open? Any friend who trains can print a new one: `attached.invite`",
+            "no peer responds at the addresses of this invite, so the run was not found",
+            "is the program that printed it still running, and its port open? Any member can print a new one: `attached.invite`",
         ) from error
 
 

@@ -28,8 +28,8 @@ _SHARDED: Final = {
 }
 """By the name of a module's class, so that none of them is imported."""
 _OTHERS: Final = {
-    "deepspeed": "DeepSpeed's optimizers keep the weights in parts, or twice",
-    "ZeroRedundancyOptimizer": "it keeps its states in parts",
+    "deepspeed": "DeepSpeed's optimizers shard or duplicate the weights",
+    "ZeroRedundancyOptimizer": "its state is sharded",
     "param_groups_master": "it keeps a second copy of the weights",
     "fp32_from_fp16_groups": "it keeps a second copy of the weights",
     "fp32_from_float16_groups": "it keeps a second copy of the weights",
@@ -57,14 +57,14 @@ class Trained:
         if run.mode not in MODES or not isinstance(run.model, ScriptModelSpec):
             raise ConfigError(
                 f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model, which no script trains",
-                "murmura.attach(optimizer, model=model) begins a run for scripts",
+                "murmura.attach(optimizer, model=model) starts a run for scripts",
             )
         if run.model.tensors is None:
             return self._learner_of_optimizer(run, run.model)
         if problem := difference(run.model, self.spec):
             raise ConfigError(
-                f"the run {run.name} is of another model: {problem}",
-                "build the model as whoever began the run does",
+                f"the run {run.name} uses another model: {problem}",
+                "build the same model as the script that started the run",
             )
         return AttachedLearner(self.optimizer, self.named, statistics=self.statistics)
 
@@ -76,8 +76,8 @@ class Trained:
             raise ConfigError(str(error)) from error
         if not same:
             raise ConfigError(
-                f"the run {run.name} was begun for murmura.Optimizer, with another model, or other names or dtypes",
-                "murmura.attach(optimizer, model=model) begins one that looks at names and shapes only",
+                f"the run {run.name} was created for murmura.Optimizer, with another model, or other names or dtypes",
+                "murmura.attach(optimizer, model=model) starts a run that compares only names and shapes",
             )
         named = named_parameters(self.optimizer)
         return AttachedLearner(self.optimizer, named, dtype=named[0][1].dtype)

@@ -161,7 +161,7 @@ def _run_of(swarm: Swarm) -> RunSpec:
     run = swarm.run
     if not isinstance(run.model, ScriptExpertsSpec):
         raise ConfigError(
-            f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model: its experts are no scripts'",
+            f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model: scripts cannot host or call its experts",
             "murmura.experts_run(name, layers, width=...) makes a run for scripts that host experts",
         )
     return run
@@ -181,7 +181,7 @@ def _wait_for_experts(part: ScriptExperts, grid: Grid, count: int, wait_s: float
     while len(part.alive(grid)) < count:
         if time.monotonic() > until_s:
             raise RuntimeError(
-                f"nobody hosts {count} experts of the layer {grid.layer}, as far as could be found in {wait_s:.0f} s"
+                f"could not find {count} experts of the layer {grid.layer} within {wait_s:.0f} s"
             )
         time.sleep(_LOOK_S)
 
@@ -191,6 +191,5 @@ def _check_shapes(part: ScriptExperts, run: RunSpec) -> None:
     for uid, expert in part.hosted.items():
         if expert.out_row != (run.model.width,) or expert.dtype != run.model.dtype:
             raise NodeError(
-                f"expert {uid} makes rows of {list(expert.out_row)} {expert.dtype}, "
-                f"those of the run {run.name} have [{run.model.width}] {run.model.dtype}"
+                f"expert {uid} returns rows of {list(expert.out_row)} {expert.dtype}, but the run {run.name} expects [{run.model.width}] {run.model.dtype}"
             )

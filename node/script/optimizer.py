@@ -232,7 +232,7 @@ class Optimizer(torch.optim.Optimizer):
 
     def add_param_group(self, param_group: dict[str, Any]) -> None:
         raise ConfigError(
-            "the run's model has no further parameters", "begin a run with all of them"
+            "parameters cannot be added to a run's model", "start a new run with all of them"
         )
 
     def zero_grad(self, set_to_none: bool = True) -> None:
@@ -273,7 +273,7 @@ def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | 
         )
     if run.model.tensors is not None:
         raise ConfigError(
-            f"the run {run.name} was begun by murmura.attach, which takes other models for the same",
+            f"the run {run.name} was created by murmura.attach, which compares models differently",
             "take part with murmura.attach(optimizer, swarm, model=model)",
         )
     try:
@@ -282,9 +282,9 @@ def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | 
         raise ConfigError(str(error)) from error
     if found.sha256 != run.model.sha256:
         raise ConfigError(
-            f"the run {run.name} is of another model: {run.model.parameters:,} parameters, this one has "
-            f"{found.parameters:,}; names, shapes and dtypes must be the same",
-            "build the model as the script that began the run does",
+            f"the run {run.name} uses another model: {run.model.parameters:,} parameters, this one has {found.parameters:,}; names, shapes"
+            " and dtypes must be the same",
+            "build the same model as the script that started the run",
         )
     if run.mode == "collective" and named_parameters(optimizer)[0][1].dtype != torch.float32:
         raise ConfigError("the parameters of a model in a run of mode collective must be float32")

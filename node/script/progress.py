@@ -30,28 +30,24 @@ class ProgressLine:
         when = (
             f"the next average is after {company.steps_to_average} more steps"
             if company.steps_to_average is not None
-            else "averages come now and then"
+            else "averaging is asynchronous"
         )
-        _say(
-            f"{_count(company.friends)} with us, {when}"
-            if company.friends
-            else "nobody else is here"
-        )
+        _say(f"{_count(company.friends)} with us, {when}" if company.friends else "no other peers")
 
     def ended(self, company: Company) -> None:
         """Called when the script has left."""
         if not self._has_met:
-            _say("nobody else took part while we trained: this model is ours alone")
+            _say("no other peer took part: this model was trained alone")
         elif company.own_steps:
             _say(
-                f"left; our last {company.own_steps} steps are in no average, nor in friends' models"
+                f"left; our last {company.own_steps} steps were not averaged into the peers' models"
             )
         elif company.shared_with:
             _say(f"left with the model that {_count(company.shared_with)} had in the last average")
 
 
 def _count(friends: int) -> str:
-    return "1 friend" if friends == 1 else f"{friends} friends"
+    return "1 peer" if friends == 1 else f"{friends} peers"
 
 
 def _say(text: str) -> None:

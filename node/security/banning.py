@@ -100,6 +100,6 @@ def _read(path: Path) -> Sequence[Ban]:
     except FileNotFoundError:
         return ()
     except (OSError, RemoteProtocolError, SchemaError) as error:
-        log.warning("the bans of before cannot be read: %s", error)
+        log.warning("the stored bans cannot be read: %s", error)
         return ()
     return kept

@@ -92,13 +92,13 @@ class EvidenceService:
         try:
             is_news = self._take(raw)
         except RemoteProtocolError as error:
-            log.error("what this node took for evidence proves nothing: %s", error.reason)
+            log.error("this node's own evidence is invalid: %s", error.reason)
             return
         if is_news:
             try:
                 self._publish.send_nowait(raw)
             except trio.WouldBlock:
-                log.warning("evidence is not published: too much of it waits")
+                log.warning("evidence is not published: the queue is full")
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Hear, answer and ask until cancelled."""
@@ -135,7 +135,7 @@ class EvidenceService:
         try:
             answer = await self._caller.call(peer, EVIDENCE_SERVICE, {}, deadline_s=ASK_S)
         except CALL_FAILURES as error:
-            log.debug("asked for evidence in vain: peer=%s reason=%s", peer, error)
+            log.debug("evidence request failed: peer=%s reason=%s", peer, error)
             return
         try:
             known = decode(KnownEvidence, answer.message)
@@ -196,7 +196,7 @@ class EvidenceService:
         try:
             return self._banning.ban(proven.liar, proven.reason, proof=proven.proof)
         except NodeError as error:
-            log.warning("a ban is not kept for the next start: %s", error)
+            log.warning("cannot save a ban for the next start: %s", error)
             return True
 
     def _involves_judge(self, proven: Proven, judges: Collection[PeerID]) -> bool:

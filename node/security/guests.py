@@ -116,11 +116,11 @@ class Guests:
                 "use `murmura amend --allow PEER`",
             )
         if self.owner != self._signer.peer_id:
-            who = f"{self.owner} does" if self.owner else "everybody with an invite may take part"
-            raise ControlError("not-now", f"this node keeps no guest list: {who}")
+            who = f"{self.owner} does" if self.owner else "any peer with an invite can join"
+            raise ControlError("not-now", f"this node manages no allowlist: {who}")
         peers = set(self.peers) - {peer} if remove else {*self.peers, peer}
         if len(peers) > GUESTS_MAX:
-            raise ControlError("bad-params", f"a list has room for {GUESTS_MAX} guests")
+            raise ControlError("bad-params", f"an allowlist holds at most {GUESTS_MAX} peers")
         number = self._list.number + 1 if self._list is not None else 1
         self._keep(new_list(self._signer, self._membership.run_id, number, peers))
         self.knocking.pop(peer, None)
@@ -186,7 +186,7 @@ class Guests:
         self._take(_introduction_untrusted(incoming.message))
         refused = self.refuses(peer)
         if refused and peer not in self.knocking:
-            log.info("would like to take part: peer=%s", peer)
+            log.info("admission requested: peer=%s", peer)
             self.knocking[peer] = None
             if len(self.knocking) > KNOCKS_MAX:
                 del self.knocking[next(iter(self.knocking))]
@@ -198,7 +198,7 @@ class Guests:
         if owner is None or found is None or (known and found.number <= known.number):
             return
         if not found.is_signed(owner, self._membership.run_id, verify_signature):
-            raise RemoteProtocolError("shows a guest list that the run's owner has not signed")
+            raise RemoteProtocolError("sent an allowlist that the run's owner has not signed")
         self._keep(found)
 
     # --- on the disk ---
@@ -208,7 +208,7 @@ class Guests:
         return self._membership.folder / FILE
 
     def _keep(self, found: GuestList) -> None:
-        log.info("guest list: number=%d guests=%d", found.number, len(found.peers))
+        log.info("allowlist: number=%d guests=%d", found.number, len(found.peers))
         self._list = found
         self._met_s.clear()
         self._changed.set()
@@ -221,7 +221,7 @@ class Guests:
         except FileNotFoundError:
             return None
         except (OSError, RemoteProtocolError, SchemaError) as error:
-            log.warning("the guest list cannot be read: %s", error)
+            log.warning("the allowlist cannot be read: %s", error)
             return None
         owner = self.owner
         assert owner is not None

@@ -22,7 +22,7 @@ from murmura.protocols.ports import (
 
 IsBanned: TypeAlias = Callable[[PeerID], bool]
 _WHY: Final = (
-    "it is banned here, or no guest of this run; `murmura bans` and `murmura admit` say which"
+    "it is banned here, or not on the run's allowlist; see `murmura bans` and `murmura admit`"
 )
 
 

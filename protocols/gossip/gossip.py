@@ -422,9 +422,9 @@ class Gossip:
         if replaced is not None:
             effects.append(DropModel(replaced))
         if verdict == "bad":
-            effects.append(Blame(event.peer, "a model of another layout than the run's"))
+            effects.append(Blame(event.peer, "a model whose layout differs from the run's"))
         elif verdict == "non-finite":
-            effects.append(Blame(event.peer, "a model with numbers that are not finite"))
+            effects.append(Blame(event.peer, "a model with values that are not finite"))
         elif verdict == "unknown" and event.now_s >= self._look_at_s:
             self._look_at_s = event.now_s + _LOOK_S
             effects.append(LookForContacts())
@@ -458,7 +458,7 @@ class Gossip:
 
     def _received(self, now_s: float, peer: PeerID, message: object) -> list[GossipEffect]:
         if not isinstance(message, Leaving):
-            return [Blame(peer, "a message that is no cast of a gossip run")]
+            return [Blame(peer, "a message that is not a gossip cast")]
         self.neighbourhood.gone(now_s, peer)
         return self._rewired(now_s)
 

@@ -92,7 +92,7 @@ class MoeSpec:
         if not isinstance(run.model, ByteTransformerSpec) or not isinstance(run.data, TextSpec):
             raise SchemaError("model.kind", "a moe run trains a byte-transformer on text")
         if run.model.link is not None:
-            raise SchemaError("model.link", "is for pipelines alone")
+            raise SchemaError("model.link", "applies only to pipelines")
         if run.model.layers * math.prod(self.grid) > EXPERTS_MAX:
             raise SchemaError("moe.grid", f"a run has at most {EXPERTS_MAX} experts in all layers")
 
@@ -123,7 +123,9 @@ class MoeSpec:
 
 def _check_script(run: RunSpec, model: ScriptExpertsSpec) -> None:
     if run.start is not None:
-        raise SchemaError("start", "the experts of this run live in scripts, which begin them")
+        raise SchemaError(
+            "start", "the experts of this run are initialized by the scripts that host them"
+        )
     if run.data.kind != "script":
         raise SchemaError("data.kind", "scripts feed their experts themselves: kind is script")
     for layer, sizes in model.layers.items():

@@ -113,14 +113,14 @@ class RunSpec(_Common):
             )
         if self.security.verify:
             raise SchemaError(
-                "security.verify", "nobody can recompute an update on another member's own data"
+                "security.verify", "peers cannot recompute an update on another member's own data"
             )
 
     def _check_start(self, start: StartSpec) -> None:
         if not getattr(self.table, "CAN_START", False):
             raise SchemaError(
                 "start",
-                f"a run of mode {self.mode} cannot begin from a checkpoint of another run",
+                f"a run of mode {self.mode} cannot start from a checkpoint of another run",
             )
         if start.step >= self.training.steps:
             raise SchemaError(
@@ -251,5 +251,5 @@ def run_from_canonical_bytes_untrusted(raw: bytes, expected: RunID) -> RunSpec:
         raise UnknownRunError(f"this program cannot take part in the run: {error}") from error
     tables = (run.data, run.model)
     if any(getattr(table, key) for table in tables for key in getattr(table, "LOCAL", ())):
-        raise RemoteProtocolError("a run that is sent names no folder of this machine")
+        raise RemoteProtocolError("a run from a peer must not name a local path")
     return run

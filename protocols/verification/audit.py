@@ -260,7 +260,7 @@ class Audit:
             return []
         if is_signed(theirs, peer, self._run, matter, self._verify):
             return [Found(Contradiction(peer, matter, ours, theirs))]
-        return [Blame(sender, "passes on what nobody has signed")]
+        return [Blame(sender, "forwarded an unsigned statement")]
 
     def _draw(self, place: _Place) -> None:
         """Nobody else's secret is waited for."""
@@ -314,7 +314,7 @@ class Audit:
     def _checked(self, event: Checked) -> Effects:
         check, self._checking = self._checking, None
         if check is None or (check.place, check.member) != (event.place, event.member):
-            raise LocalProtocolError("nobody asked for this check")
+            raise LocalProtocolError("this check was not requested")
         place, member = self._places.get(event.place), event.member
         unprovable = event.outcome == "withheld" or (event.outcome == "wrong" and place is None)
         if unprovable and self._target is not None:

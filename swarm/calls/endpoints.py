@@ -83,7 +83,7 @@ class Endpoints:
         async def answer(incoming: Incoming) -> Answer:
             endpoint = self._open.get(name)
             if endpoint is None:
-                raise Refusal("busy", "this node is starting its part of the run again", 1.0)
+                raise Refusal("busy", "this node is restarting its training", 1.0)
             return await endpoint.answer(incoming)
 
         return answer

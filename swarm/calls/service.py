@@ -157,7 +157,7 @@ class Service:
         with trio.move_on_after(seconds) as scope:
             head = await channel.receive_head(lambda: HELLO_LIMITS)
         if scope.cancelled_caught:
-            raise RemoteProtocolError("a stream was opened and nothing said on it", channel.peer)
+            raise RemoteProtocolError("a stream was opened but stayed idle", channel.peer)
         if head.kind is not FrameKind.HELLO or head.prefix.body_bytes:
             raise RemoteProtocolError(
                 f"a {head.kind.name} frame where a HELLO was due", channel.peer
@@ -252,5 +252,5 @@ class Service:
                 await channel.send(FrameKind.ERROR, encode(reply))
                 await channel.discard_rest()
             except (StreamClosedError, RemoteProtocolError):
-                log.debug("peer was gone before it could be told: peer=%s", channel.peer)
+                log.debug("peer disconnected before the reply: peer=%s", channel.peer)
         await channel.aclose()

@@ -78,8 +78,8 @@ class FileFetcher:
             plan.have(chunk)
         await chunks.run(plan, target, manifest)
         if not await self._codec.run_own(target.keep, path, sha256):
-            self._blame(author, "sent another file than the one whose hash was asked for")
-            raise FetchError("the file that came has another hash")
+            self._blame(author, "sent a file that does not match the requested hash")
+            raise FetchError("the downloaded file has the wrong hash")
 
     def _blame(self, peer: PeerID, reason: str) -> None:
         self._false.add(peer)

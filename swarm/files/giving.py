@@ -49,7 +49,7 @@ class GivenFiles:
         call = state_call_untrusted(StateCall, incoming.message)
         given = self._files.get(call.part)
         if given is None:
-            raise Refusal("not-here", "this node does not give that file")
+            raise Refusal("not-here", "this node does not serve that file")
         manifest = given.manifest
         reply = encode(StateReply(version=manifest.version, root=manifest.root))
         if call.chunk is None:

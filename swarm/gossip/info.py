@@ -18,7 +18,7 @@ MODEL: Final = "model"
 
 INFO: Final = ModeInfo(
     name=MODE,
-    summary="a whole model on every peer, averaged with those of neighbours; nobody waits for anybody",
+    summary="a whole model on every peer, averaged asynchronously with its neighbours",
     build="murmura.swarm.gossip.mode:GossipMode",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "neighbours_live", "pushes_taken"),
@@ -29,14 +29,14 @@ INFO: Final = ModeInfo(
     metrics=(
         Metric(
             key="accuracy",
-            help="Of this peer's model on held-out data, 0 to 1.",
+            help="Validation accuracy of this peer's model, 0 to 1.",
             unit=Unit.PERCENT,
         ),
         Metric(key="neighbours_live", help="Neighbours with whom models are exchanged."),
         Metric(key="averages", counts=True, help="Averages of this model with neighbours'."),
-        Metric(key="pushes_taken", help="Models pushed that the present neighbours took."),
+        Metric(key="pushes_taken", help="Pushes accepted by the current neighbours."),
         Metric(key="models_refused", help="Models of the present neighbours that were refused."),
-        Metric(key="rollbacks", counts=True, help="Returns to the last finite model."),
+        Metric(key="rollbacks", counts=True, help="Rollbacks to the last finite model."),
         Metric(key="scale_median", help="Variance correction of a tensor, the median."),
         Metric(key="scale_max", help="Variance correction of a tensor, the largest."),
         Metric(

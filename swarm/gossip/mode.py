@@ -116,7 +116,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
 
     def _rolled_back(self) -> None:
         self._rollbacks += 1
-        log.warning("the model was not finite: back to the last good one")
+        log.warning("the model has diverged: rolled back to the last finite state")
 
     @property
     def _step(self) -> int | None:
@@ -130,7 +130,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         if self._peer.core.starting:
             return "a neighbour's model to start from"
         if missing := self._peer.core.waits_for_peers:
-            return f"{missing} more peers to begin with"
+            return f"{missing} more peers before starting"
         return None
 
     def progress(self) -> Progress:
@@ -196,7 +196,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return await self._write_best(path, options)
         peer, models = self._peer, self._model
         if peer is None or models is None or not (self._has_data or peer.finished):
-            raise ExportRefusedError("this node has not begun to train yet")
+            raise ExportRefusedError("this node has not started training yet")
         vectors = [await peer.on_model(models.copy)]
         if vectors[0] is None:
             raise ExportRefusedError("this peer's model is not finite just now")

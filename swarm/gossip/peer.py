@@ -365,7 +365,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             case Leaving():
                 return self._heard(incoming, message)
             case _:
-                raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing")
+                raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 
     async def _take_push(self, incoming: Incoming, push: Push) -> PushAnswer:
         """Measure what came, show it to the core, and return its verdict."""

@@ -54,7 +54,7 @@ def state_form(make: MakeTorch, *, like: Tensor) -> StateForm:
         if (problem := closure_problem(together)) is not None:
             raise ValueError(problem)
         if not torch.allclose(_trained(together), _trained(apart), rtol=1e-3, atol=0.0):
-            raise ValueError("what it does to a number depends on others in the same matrix")
+            raise ValueError("its update of an element depends on others in the same matrix")
         return _form_of(together.state[together.param_groups[0]["params"][0]])
     except (ValueError, TypeError, RuntimeError, NotImplementedError) as error:
         reason = str(error).partition("\n")[0]

@@ -183,8 +183,9 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     base = find_fetched(named) if is_hub_name(named) else Path(named)
     if base is None or not base.is_dir():
         raise DataError(
-            f"the adapters in {folder} are for the model {named!a}, which is not on this machine: fetch it (`hf download`),"
-            f" or write its folder into {ADAPTER_CONFIG}, or use `murmura export PATH --merged`"
+            f"the adapters in {folder} are for the model {named!a}, which is not on this machine: fetch"
+            f" it (`hf download`), or write its path into {ADAPTER_CONFIG}, or use `murmura export PATH"
+            " --merged`"
         )
     adapters = {
         _MATRIX.sub(rf"\g<0>.{_NAME}", name.removeprefix(_PREFIX)): tensor

@@ -55,7 +55,7 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
     }
     if len(layers) != 1:
         raise DataError(
-            f"a pipeline cannot cut {type(network).__name__}, which does not keep its layers in one list {_WHOLE_MODES}"
+            f"a pipeline cannot split {type(network).__name__}, which does not keep its layers in one list {_WHOLE_MODES}"
         )
     ((name, whole),) = layers.items()
     kept = nn.ModuleList()
@@ -120,12 +120,12 @@ def check_cut(folder: Path) -> None:
         raise
     except Exception as error:  # an architecture may fail in any way when it is cut
         raise DataError(
-            f"a pipeline cannot cut a model of type {kind!r}: {type(error).__name__}: {str(error)[:200]}"
+            f"a pipeline cannot split a model of type {kind!r}: {type(error).__name__}: {str(error)[:200]}"
         ) from error
     if not difference <= _TOLERANCE:  # true of NaN as well
         raise DataError(
-            f"a pipeline cannot cut a model of type {kind!r} with this config: its stages give other numbers than the whole"
-            f" {_WHOLE_MODES}"
+            f"a pipeline cannot split a model of type {kind!r} with this config: the stages'"
+            f" output differs from the whole model's {_WHOLE_MODES}"
         )
 
 

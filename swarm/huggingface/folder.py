@@ -66,7 +66,9 @@ def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
       version: the run's `model.files`.
     """
     if not folder.is_dir():
-        raise DataError(f"there is no model folder {folder}: name one that `save_pretrained` wrote")
+        raise DataError(
+            f"there is no model directory {folder}: name one that `save_pretrained` wrote"
+        )
     try:
         weights = [path.name for path in weight_files(folder, version)]
         small = _SMALL if version == 1 else (*_SMALL, *TOKENIZER_EXTRAS, _INDEX)
@@ -178,7 +180,7 @@ def read_json(path: Path) -> dict[str, Any]:
     except (ValueError, RecursionError) as error:
         raise DataError(f"{path} is not JSON") from error
     if not isinstance(data, dict):
-        raise DataError(f"{path} is no map of settings")
+        raise DataError(f"{path} is not a JSON object")
     return data
 
 

@@ -41,7 +41,7 @@ def download(name: str) -> Path:
             return cached
         said = (str(error).strip() or type(error).__name__).splitlines()[0]
         raise DataError(
-            f"there is no folder {name} here, and the Hugging Face hub does not give a model of that name: {said[:300]}"
+            f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {said[:300]}"
         ) from error
 
 

@@ -76,13 +76,13 @@ def save_folder(
       data: the run's.
     """
     if path.exists() and not path.is_dir():
-        raise DataError(f"{path} is a file: name a folder for this run's model")
+        raise DataError(f"{path} is a file: name a directory for this run's model")
     if (
         path.is_dir()
         and {file.name for file in path.iterdir()} - {STAGING}
         and not (path / ABOUT).exists()
     ):
-        raise DataError(f"{path} holds something else: name a new folder")
+        raise DataError(f"{path} holds something else: name a new directory")
     if merge and model.lora is None:
         raise DataError("this run trains the whole model: there is nothing to merge")
     source = Path(model.folder)

@@ -37,7 +37,7 @@ def check_tokenizer(path: Path) -> None:
         found = path.stat()
         problem = _problem(path, found.st_size, found.st_mtime_ns)
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-        raise DataError(f"{path} is no tokenizer: {str(error)[:200]}") from error
+        raise DataError(f"{path} is not a tokenizer: {str(error)[:200]}") from error
     if problem:
         raise DataError(f"the tokenizer {path} is refused: {problem}")
 

@@ -49,7 +49,7 @@ def open_tokenizer(folder: Path) -> Tokenizer:
     try:
         tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
     except Exception as error:  # the library raises nothing narrower
-        raise DataError(f"{folder / TOKENIZER} is no tokenizer: {str(error)[:200]}") from error
+        raise DataError(f"{folder / TOKENIZER} is not a tokenizer: {str(error)[:200]}") from error
     tokenizer.no_truncation()
     tokenizer.no_padding()
     return tokenizer

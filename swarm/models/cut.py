@@ -54,8 +54,8 @@ def layers_for_memory(
     for stage, available in enumerate(memory_bytes):
         if needed(stage) > available:
             raise ValueError(
-                f"the model does not fit these machines: in the best cut, stage {stage} needs"
-                f" {needed(stage) >> 20:,} MB and its machine has {available >> 20:,} MB"
+                f"the model does not fit these machines: in the best split, stage {stage} needs {needed(stage) >> 20:,} MB"
+                f" and its machine has {available >> 20:,} MB"
             )
     return tuple(counts)
 

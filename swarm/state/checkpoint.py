@@ -166,7 +166,7 @@ def read_manifest(path: Path, run: RunID, *, version_max: int | None = None) -> 
         )
     expected = stem_of(manifest.epoch, manifest.version)
     if path.parent.name != folder_name(manifest.part) or path.stem != expected:
-        raise CheckpointRefusedError("it lies under the name of another part, epoch or version")
+        raise CheckpointRefusedError("its path names another part, epoch or version")
     if manifest.file != expected + TENSORS_SUFFIX:
         raise CheckpointRefusedError("it names another file than its own")
     return manifest
@@ -175,7 +175,7 @@ def read_manifest(path: Path, run: RunID, *, version_max: int | None = None) -> 
 def _decoded(path: Path) -> CheckpointManifest:
     try:
         if path.is_symlink() or path.stat().st_size > MANIFEST_BYTES_MAX:
-            raise CheckpointRefusedError("no manifest is a link, or as large")
+            raise CheckpointRefusedError("the manifest is a link or too large")
         data: Any = json.loads(path.read_bytes())
     except OSError as error:
         raise CheckpointRefusedError(f"cannot be read: {error.strerror}") from error
@@ -184,7 +184,7 @@ def _decoded(path: Path) -> CheckpointManifest:
     form = data.get("format") if isinstance(data, dict) else None
     if isinstance(form, int) and form > FORMAT:
         raise CheckpointRefusedError(
-            f"it has format {form}, this program knows {FORMAT}: a newer one has written it"
+            f"it has format {form}, but this release reads {FORMAT}: it is from a newer release"
         )
     try:
         manifest = decode(CheckpointManifest, data)
@@ -213,7 +213,7 @@ def verify(checkpoint: Checkpoint) -> None:
     except OSError as error:
         raise CheckpointRefusedError(f"{path.name} cannot be read: {error.strerror}") from error
     if digest.hexdigest() != manifest.sha256:
-        raise CheckpointRefusedError(f"{path.name} has another hash than its manifest says")
+        raise CheckpointRefusedError(f"{path.name} does not match the hash in its manifest")
 
 
 def to_json(manifest: CheckpointManifest) -> bytes:

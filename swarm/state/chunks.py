@@ -206,7 +206,9 @@ class ChunkFetch:
         place = target.chunk(request.chunk)
         matches = await self._codec.run_own(_store, place, data, manifest.chunks[request.chunk])
         if not matches:
-            problem = RemoteProtocolError("sent other bytes than its manifest says", request.donor)
+            problem = RemoteProtocolError(
+                "sent bytes that do not match its manifest", request.donor
+            )
             self._caller.guard.fault(request.donor, problem)
         plan.on_checked_chunk(request.donor, request.chunk, matches=matches)
 

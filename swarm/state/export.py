@@ -88,7 +88,7 @@ def read_export(path: Path) -> tuple[dict[str, Any], dict[str, Tensor]]:
             about = json.loads((file.metadata() or {})[_METADATA])
             tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118 - not a dict
         if not isinstance(about, dict):
-            raise TypeError("its metadata is no map")
+            raise TypeError("its metadata is not a map")
     except (SafetensorError, OSError, KeyError, TypeError, ValueError, RecursionError) as error:
         raise ExportError(f"{path} is not a model exported by murmura: {error}") from error
     return about, tensors

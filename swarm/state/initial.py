@@ -180,14 +180,16 @@ class InitialState:
                 raise StartMissingError(str(error)) from error
             tensors |= {name: loaded[name] for name in specs.keys() & loaded.keys()}
         self.problem = ""
-        log.info("begins from a checkpoint: run=%s step=%d", self._start.run[:8], self._start.step)
+        log.info(
+            "starting from a checkpoint: run=%s step=%d", self._start.run[:8], self._start.step
+        )
         return tensors
 
     def _wait_because(self, problem: str) -> None:
         if problem != self.problem:
-            log.warning("waits for the checkpoint that the run begins from: %s", problem)
+            log.warning("waiting for the run's initial checkpoint: %s", problem)
         self.problem = problem
-        self.syncing(f"waits for the checkpoint that the run begins from: {problem}")
+        self.syncing(f"waiting for the run's initial checkpoint: {problem}")
 
     def _nobody_gave_it(self, replies: Collection[PeerID]) -> str:
         asked = self.members()
@@ -195,7 +197,7 @@ class InitialState:
             return "and there is no other member to fetch it from"
         silent, false = len(asked) - len(replies), len(self._false.intersection(asked))
         told = [f"{silent} of them did not answer"] * bool(silent)
-        told += [f"{false} of them sent what is not so"] * bool(false)
+        told += [f"{false} of them sent invalid data"] * bool(false)
         but = f" ({', '.join(told)})" if told else ""
         return f"and none of {len(asked)} other members gave it{but}"
 
@@ -233,7 +235,7 @@ class InitialState:
                 # In a thread: thousands of files take a quarter of a second.
                 replies[peer] = await trio.to_thread.run_sync(start_reply_untrusted, answer.message)
         except CALL_FAILURES as error:
-            log.info("does not say what it has of the checkpoint: peer=%s reason=%s", peer, error)
+            log.info("checkpoint query failed: peer=%s reason=%s", peer, error)
 
     async def _fetch_from(
         self, peer: PeerID, reply: StartReply, specs: Mapping[str, TensorSpec], part: str | None

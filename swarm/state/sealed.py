@@ -38,7 +38,7 @@ def read_sealed(path: Path, run: RunID) -> Any:
     """Return the body, unpacked; None when there is no file. Raises FileRefusedError."""
     try:
         if path.stat().st_size > BYTES_MAX:
-            raise FileRefusedError("it is larger than any of its kind")
+            raise FileRefusedError("it is too large")
         raw = path.read_bytes()
     except FileNotFoundError:
         return None
@@ -58,7 +58,7 @@ def _body_of(raw: bytes, run: RunID) -> bytes:
         raise FileRefusedError("it is another file, or one of a program before the first release")
     if form > FORMAT:
         raise FileRefusedError(
-            f"it has format {form}, this program knows {FORMAT}: a newer one has written it"
+            f"it has format {form}, but this release reads {FORMAT}: it is from a newer release"
         )
     try:
         envelope = decode(_Envelope, data)
@@ -67,7 +67,7 @@ def _body_of(raw: bytes, run: RunID) -> bytes:
     if envelope.run != str(run):
         raise FileRefusedError(f"it is of another run, {envelope.run[:16]!r}")
     if hashlib.sha256(envelope.body).digest() != envelope.sha256:
-        raise FileRefusedError("it is damaged: its content has another hash than it says")
+        raise FileRefusedError("it is damaged: its content does not match its hash")
     return envelope.body
 
 

@@ -91,8 +91,8 @@ def whole_here(start: StartSpec, checkpoints: Iterable[Checkpoint]) -> list[Chec
         )
     parts = ", ".join(sorted({c.manifest.part for c in here}))
     raise StartMissingError(
-        f"what is here of run {start.run[:8]} at step {start.step} ({parts}) is not the whole that start.sha256 names,"
-        f" or is another one: its own is {start_digest(files_of(here))[:16]}…"
+        f"the local checkpoint of run {start.run[:8]} at step {start.step} ({parts}) is incomplete or does not match"
+        f" start.sha256: its hash is {start_digest(files_of(here))[:16]}…"
     )
 
 

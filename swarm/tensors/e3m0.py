@@ -80,12 +80,12 @@ def decode_untrusted(packed: Tensor, elements: int) -> Tensor:
     """
     if packed.dtype != torch.uint8 or packed.shape != (byte_count(elements),):
         raise RemoteProtocolError(
-            f"{elements} numbers in four bits take {byte_count(elements)} bytes, not {list(packed.shape)} of {packed.dtype}"
+            f"{elements} 4-bit values take {byte_count(elements)} bytes, not {list(packed.shape)} of {packed.dtype}"
         )
     blocks = -(-elements // BLOCK)
     top = packed[:blocks].int()[:, None]  # (blocks, 1)
     if blocks and int(top.max()) > _SCALE_MAX:
-        raise RemoteProtocolError("a block of numbers in four bits has a scale out of bounds")
+        raise RemoteProtocolError("a block of 4-bit values has a scale out of bounds")
     nibbles = torch.zeros(blocks * BLOCK, dtype=torch.uint8)
     half = packed[blocks:]
     nibbles[: 2 * half.numel() : 2] = half & 15

@@ -211,7 +211,7 @@ class Verifier:
             log.error("cannot note what this node signs: %s", error)
             raise NotCommittedError(me, "cannot write what it signs") from error
         if not is_new:
-            raise NotCommittedError(me, "was in this exchange before it was started anew")
+            raise NotCommittedError(me, "was in this exchange before it restarted")
 
     def _sign(
         self,
@@ -295,7 +295,7 @@ class Verifier:
         possible = possible and kept.steps_min <= theirs.steps <= self._steps_max
         if not possible or digest(table) != theirs.chunks:
             kept.refuse(peer)
-            raise RemoteProtocolError("commits to what cannot be")
+            raise RemoteProtocolError("sent an invalid commitment")
         kept.commit(peer, committed, table)
 
     # --- within it, and at its end ---

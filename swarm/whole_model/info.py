@@ -9,7 +9,7 @@ from murmura.swarm.mode_info import NodeOptions
 def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
     """Refuse what means nothing where every peer has a whole model."""
     if node_options.stage is not None:
-        raise ValueError(f"the run {run.name} is not cut in stages: every peer has a whole model")
+        raise ValueError(f"the run {run.name} has no stages: every peer has a whole model")
     if not node_options.train:
         raise ValueError(f"a peer of the run {run.name} has nothing to do but to train")
 

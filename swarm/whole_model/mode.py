@@ -381,7 +381,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         finished = self._peer is not None and self._peer.finished
         problems = (
             "" if finished and not self._has_data else self._problem,
-            start and f"the checkpoint that the run begins from: {start}",
+            start and f"the run's initial checkpoint: {start}",
             *divergence,
         )
         halted = self._peer is not None and self._peer.divergence.halted

@@ -32,7 +32,7 @@ async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
     except OSError as error:
         raise DataError(f"cannot record the validation split: {error.strerror}") from error
     if has_changed:
-        report.append("The validation data has changed, so the best model is chosen anew")
+        report.append("The validation data has changed, so the best model is reset")
         context.keeper.best.rewind(-1)
         await context.keeper.save_best()
     for line in report:

@@ -90,7 +90,7 @@ class OwnModel:
             trained = min(manifest.data_position, self._steps)
             await compute.run_own(self._load, learner, tensors, trained)
             self.loaded = own_note(manifest.note_bytes)
-            log.info("goes on from its checkpoint: batches=%d", trained)
+            log.info("resuming from a checkpoint: batches=%d", trained)
             return True
         return False
 

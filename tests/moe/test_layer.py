@@ -180,7 +180,7 @@ def test_too_few_answers_are_an_error_that_names_who_was_tried() -> None:
 def test_no_expert_at_all_is_an_error_too() -> None:
     async def main() -> None:
         async with nodes(1) as (_, made):
-            with pytest.raises(TooFewExpertsError, match="none is known to be alive"):
+            with pytest.raises(TooFewExpertsError, match="no live expert is known"):
                 await in_thread(layer_of(made[0]), rows())
 
     virtual_time.run(main)

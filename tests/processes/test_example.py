@@ -100,7 +100,7 @@ def test_another_model_is_refused_with_what_differs(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    assert "is of another model: 3 parameters, this one has 4" in done.stdout
+    assert "uses another model: 3 parameters, this one has 4" in done.stdout
 
 
 @pytest.mark.soak

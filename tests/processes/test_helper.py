@@ -23,9 +23,9 @@ def helper_of(swarm: ProcessSwarm, mode: str = "pipeline") -> dict[str, object]:
 def test_a_helper_founds_a_run_and_the_first_host_begins_it(tmp_path: Path) -> None:
     with process_swarm(tmp_path) as swarm:
         helper = swarm.start("helper", *HELPS)
-        swarm.wait(lambda: "a node that hosts" in str(helper_of(swarm)["waiting_for"]))
+        swarm.wait(lambda: "a hosting node" in str(helper_of(swarm)["waiting_for"]))
         shown = helper.command("status")
-        assert (shown.returncode, "a node that hosts" in shown.stdout) == (0, True), shown.stdout
+        assert (shown.returncode, "a hosting node" in shown.stdout) == (0, True), shown.stdout
         helper.kill()  # before the run has begun, it is still its founder
         helper = swarm.launch("helper", "--run", str(swarm.run_file), *HELPS)
         helper.wait_ready()

@@ -106,7 +106,7 @@ def test_all_nodes_lose_power_and_every_expert_and_trunk_goes_on(
             assert section["experts_lost"] == section["experts_created"] == 0
             assert section["experts_hosted"] == before[name]["experts_hosted"]
             assert section["step"] > before[name]["step"] // 4, "its trunk is not begun anew"
-            assert "goes on from its checkpoint: batches=" in swarm.nodes[name].log.read_text()
+            assert "resuming from a checkpoint: batches=" in swarm.nodes[name].log.read_text()
 
 
 @pytest.mark.soak
@@ -135,7 +135,9 @@ def test_a_run_that_is_over_is_prolonged_and_who_has_no_file_fetches_what_it_hos
 
         write_run(swarm, steps=STEPS + 20, start="\n" + table)
         check = first.command("config", "check", str(swarm.run_file))
-        assert "the whole checkpoint is here and fits" in check.stdout, check.stdout + check.stderr
+        assert "the checkpoint is complete and compatible" in check.stdout, (
+            check.stdout + check.stderr
+        )
         start(swarm, links, *NAMES)
         swarm.wait(lambda: hosted(swarm) == EXPERTS and min(trained(swarm)) == STEPS + 20)
         for name, node in swarm.nodes.items():
@@ -175,7 +177,7 @@ def test_all_leave_in_good_order_and_who_had_an_expert_last_goes_on_with_it(
         assert third.end(signal.SIGTERM) == 0
 
         start(swarm, links, "first")
-        swarm.wait(lambda: "back with experts on disk" in swarm.nodes["first"].log.read_text())
+        swarm.wait(lambda: "found experts on disk" in swarm.nodes["first"].log.read_text())
         time.sleep(5.0)
         assert not steps_of(swarm.nodes["first"]), "its copies are old, and it knows that"
         start(swarm, links, "third")

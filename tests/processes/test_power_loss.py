@@ -140,4 +140,4 @@ def test_a_peer_goes_on_with_what_it_has_learned_alone(
         swarm.adopt("peer", again)
         swarm.wait(lambda: again.ask("status")["services"].get(mode, {}).get("step"))
         assert again.ask("status")["services"][mode]["step"] >= exported["step"]
-        assert "goes on from its checkpoint: batches=" in again.log.read_text()
+        assert "resuming from a checkpoint: batches=" in again.log.read_text()

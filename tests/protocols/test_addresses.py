@@ -39,8 +39,8 @@ def test_what_can_be_listened_on_or_dialled_is_right(address: str) -> None:
     [
         ("", "multiaddr"),
         ("0.0.0.0:4001", "multiaddr"),
-        ("/ip4/0.0.0.0/tcp/80000", "'80000' is no port"),
-        ("/ip4/0.0.0.0/tcp/-1", "is no port"),
+        ("/ip4/0.0.0.0/tcp/80000", "'80000' is not a port"),
+        ("/ip4/0.0.0.0/tcp/-1", "is not a port"),
         ("/ip4/0.0.0.0/tcp/4001 ", "no spaces"),
         ("/ip4/0.0.0.0/tcp", "nothing follows /tcp"),
         ("/ip4/0.0.0.0", "what"),
@@ -49,8 +49,8 @@ def test_what_can_be_listened_on_or_dialled_is_right(address: str) -> None:
         ("/ip6/0.0.0.0/tcp/1", "no IPv6"),
         ("/ipv4/0.0.0.0/tcp/1", "'ipv4'"),
         ("/ip4/0.0.0.0/tcp/1/", "''"),
-        ("/dns4//tcp/1", "no name"),
-        ("/ip4/192.0.2.1/tcp/1/p2p/0OIl", "no PeerID"),
+        ("/dns4//tcp/1", "not a host name"),
+        ("/ip4/192.0.2.1/tcp/1/p2p/0OIl", "not a PeerID"),
         ("/ip4/192.0.2.1/tcp/\u0663", "no spaces or control"),
     ],
 )
@@ -63,7 +63,7 @@ def test_what_is_wrong_with_it_is_named(address: str, says: str) -> None:
 def test_whom_to_dial_must_be_named_and_where_must_be_right() -> None:
     assert dial_problem(f"/ip4/192.0.2.1/tcp/4001/p2p/{PEER}") is None
     assert "PeerID" in (dial_problem("/ip4/192.0.2.1/tcp/4001") or "")
-    assert "is no port" in (dial_problem(f"/ip4/192.0.2.1/tcp/80000/p2p/{PEER}") or "")
+    assert "is not a port" in (dial_problem(f"/ip4/192.0.2.1/tcp/80000/p2p/{PEER}") or "")
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ def test_only_an_invite_with_a_key_is_secret_and_no_repr_shows_the_key() -> None
 
 @given(st.integers(len(PREFIX), len(INVITE.to_text()) - 1))
 def test_an_invite_cut_short_is_refused(length: int) -> None:
-    with pytest.raises(InviteError, match=r"cut short|not what an invite"):
+    with pytest.raises(InviteError, match=r"truncated|content is malformed"):
         invite_from_text(INVITE.to_text()[:length])
 
 
@@ -74,10 +74,10 @@ def test_an_invite_with_one_wrong_character_is_refused(position: int, char: str)
         ("murmura2abc", "another version"),
         (PREFIX + "0OIl", "not a base58 character"),
         (PREFIX + "2" * 5000, "longer than"),
-        (sealed("not a list"), "not what an invite holds"),
+        (sealed("not a list"), "content is malformed"),
         (sealed([bytes(RUN), ["/ip4"], b""]), "multiaddr|must end in"),
         (sealed([bytes(RUN), [ADDRESS + "\x1b[31m"], b""]), "no spaces or control"),
-        (sealed([bytes(RUN), [7], b""]), "not what an invite holds"),
+        (sealed([bytes(RUN), [7], b""]), "content is malformed"),
         (sealed([b"short", [], b""]), "32 bytes"),
         (sealed([bytes(RUN), [], b"short"]), "32 bytes"),
         (sealed([bytes(RUN), [ADDRESS] * (ADDRESSES_MAX + 1), b""]), "at most"),

@@ -154,7 +154,7 @@ def test_where_a_model_folder_is_changes_no_run_id_and_is_not_sent() -> None:
     sent = msgpack.unpackb(raw)
     sent["model"]["folder"] = "/etc"
     raw = bytes(msgpack.packb(sent))
-    with pytest.raises(RemoteProtocolError, match="names no folder"):
+    with pytest.raises(RemoteProtocolError, match="must not name a local path"):
         run_from_canonical_bytes_untrusted(raw, RunID(hashlib.sha256(raw).digest()))
 
 
@@ -190,7 +190,7 @@ def test_a_mode_that_cannot_start_from_a_checkpoint_says_so(
 ) -> None:
     monkeypatch.setattr(MoeSpec, "CAN_START", False)
     plain = {"name": "try", "mode": "moe", "data": {"pattern": "t", "sha256": "0" * 64}}
-    with pytest.raises(SchemaError, match="start: a run of mode moe cannot begin from a check"):
+    with pytest.raises(SchemaError, match="start: a run of mode moe cannot start from a check"):
         run_from_plain({**plain, "start": START})
 
 
@@ -198,7 +198,9 @@ def test_experts_of_scripts_begin_from_no_checkpoint() -> None:
     plain: dict[str, object] = {"name": "try", "mode": "moe", "data": {"kind": "script"}}
     plain["model"] = {"kind": "script-experts", "layers": {"ffn": [2, 2]}, "width": 8}
     run_from_plain(plain)
-    with pytest.raises(SchemaError, match="start: the experts of this run live in scripts"):
+    with pytest.raises(
+        SchemaError, match="start: the experts of this run are initialized by the scripts"
+    ):
         run_from_plain({**plain, "start": START})
 
 

@@ -209,7 +209,7 @@ def test_a_stream_that_says_nothing_is_closed() -> None:
         async with two_nodes() as pair:
             await pair.serve(echo)
             stream = await pair.open_raw()
-            assert b"nothing said" in await receive_all(stream)
+            assert b"stayed idle" in await receive_all(stream)
             assert pair.guard.streams_open == 0
 
     run(main)

@@ -157,7 +157,7 @@ def test_what_came_before_a_break_is_not_fetched_again(tmp_path: Path) -> None:
 def test_who_gives_another_file_is_blamed_and_the_next_is_asked(tmp_path: Path) -> None:
     async def script(world: World) -> None:
         liar, honest = await world.donor(content=OTHER), await world.donor()
-        with pytest.raises(FetchError, match="another hash"):
+        with pytest.raises(FetchError, match="wrong hash"):
             await world.fetch(liar, honest)
         assert set(world.guard.faults()) == {liar}
         assert not left(tmp_path)

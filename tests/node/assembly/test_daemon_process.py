@@ -166,7 +166,7 @@ def test_asking_a_node_that_is_not_there_exits_69_and_says_so(tmp_path: Path) ->
     peer = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"
     done = murmura("status", "--peer", f"/ip4/127.0.0.1/tcp/9/p2p/{peer}", home=tmp_path)
     assert done.returncode == exit_codes.UNAVAILABLE
-    assert "nobody answers" in done.stderr
+    assert "no response from" in done.stderr
     assert done.stdout == ""
 
 

@@ -102,7 +102,7 @@ def test_nobody_has_a_node_dial_itself(tmp_path: Path) -> None:
             other = await world.node(join=invite_of(first))
             for peer in (first.peer_id, other.peer_id):
                 request = encode(PunchRequest(peer=peer, addresses=()))
-                with pytest.raises(CallError, match="nobody to dial"):
+                with pytest.raises(CallError, match="no peer to dial"):
                     await other.caller.call(first.peer_id, PUNCH_SERVICE, request, deadline_s=9)
 
     trio.run(main)

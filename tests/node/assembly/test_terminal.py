@@ -40,8 +40,8 @@ def test_whoever_has_text_of_his_own_is_told_that_friends_need_it() -> None:
     ("private", "shared", "says"),
     [
         (False, False, "needs a copy"),
-        (False, True, "anybody who learns of it"),
-        (True, False, "whoever has it"),
+        (False, True, "anyone who finds it"),
+        (True, False, "anyone with the invite"),
     ],
 )
 def test_who_begins_a_run_is_told_to_whom_the_text_goes(

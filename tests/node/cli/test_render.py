@@ -131,3 +131,12 @@ def test_contributions_and_the_latest_amendment_are_shown() -> None:
         r"accepted   a\x1b 4,096 tokens (+64 unconfirmed)",
         "amendment  2 at step 2,000: more steps",
     ]
+
+
+def test_a_suspended_member_is_named() -> None:
+    report = copy.deepcopy(STATUS)
+    row = {"peer_id": "12D3", "reason": "its update is far too large", "suspended_rounds": 3}
+    report["services"]["pipeline"]["suspects"] = [row]
+    report["network"]["names"] = {"12D3": "attic"}
+    line = "suspect    attic (12D3): its update is far too large; suspended, rounds left: 3"
+    assert line in status_lines(report)

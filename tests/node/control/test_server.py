@@ -114,7 +114,7 @@ def test_another_user_is_not_answered_even_when_the_socket_was_opened_up(
 ) -> None:
     path = tmp_path / "control.sock"
     monkeypatch.setattr(server, "peer_uid", lambda sock: os.geteuid() + 1)
-    with pytest.raises(NotRunningError, match="went away"):
+    with pytest.raises(NotRunningError, match="closed the connection"):
         serve_while(path, partial(call, path, "echo"))
 
 
@@ -241,6 +241,6 @@ def test_something_else_on_the_socket_is_not_taken_for_a_daemon(tmp_path: Path) 
 
         thread = threading.Thread(target=answer)
         thread.start()
-        with pytest.raises(NodeError, match="is no murmura daemon"):
+        with pytest.raises(NodeError, match="is not a murmura daemon"):
             call(path, "echo")
         thread.join()

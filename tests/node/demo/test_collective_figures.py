@@ -65,7 +65,7 @@ def test_a_look_takes_what_it_shows_from_the_status() -> None:
     snapshot = CollectiveSnapshot.of(status, name="n1", role="trains")
     assert shown.cluster([snapshot]).finished
     assert list(shown.cells(snapshot)) == ["40", "2.000", "3", "0", "4", "0"]
-    assert "held-out loss 2.000" in shown.headline(shown.cluster([snapshot]))
+    assert "validation loss 2.000" in shown.headline(shown.cluster([snapshot]))
 
 
 def test_the_run_file_is_one(tmp_path: Any) -> None:

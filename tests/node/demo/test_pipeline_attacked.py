@@ -41,7 +41,7 @@ def test_a_good_outcome_breaks_no_bound() -> None:
 @pytest.mark.parametrize(
     ("change", "says"),
     [
-        ({"attackers_removed": 0}, "nobody has found"),
+        ({"attackers_removed": 0}, "was not detected"),
         ({"honest_removed": 1}, "1 honest nodes"),
         ({"microbatches_missing": 2}, "2 of 2880 microbatches"),
         ({"microbatches_repeated": 3}, "and 3 again"),

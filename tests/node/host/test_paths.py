@@ -31,7 +31,7 @@ def test_a_folder_open_to_others_is_closed(tmp_path: Path) -> None:
 
 def test_a_file_in_place_of_the_folder_is_named(tmp_path: Path) -> None:
     (tmp_path / "state").write_text("")
-    with pytest.raises(ConfigError, match="is a file where a folder is needed"):
+    with pytest.raises(ConfigError, match="is a file, but must be a directory"):
         make_private_dir(tmp_path / "state")
 
 

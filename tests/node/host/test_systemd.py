@@ -61,7 +61,7 @@ def test_a_manager_that_is_gone_is_noted_and_holds_nobody_up(
     caplog.set_level("DEBUG")
     Supervisor({"NOTIFY_SOCKET": str(tmp_path / "gone")}).ready()
     assert [record.getMessage().partition(":")[0] for record in caplog.records] == [
-        "systemd was not told"
+        "cannot notify systemd"
     ]
 
 

@@ -103,8 +103,8 @@ def test_the_line_and_what_to_write_are_said(tmp_path: Path) -> None:
     ("text", "says"),
     [
         ("a = 1\na = 2", "set twice"),
-        ("[a]\n[b]\n[a]", "line 3: this table stands there twice"),
-        ("a = 1\nb = null", "line 2: what stands behind ="),
+        ("[a]\n[b]\n[a]", "line 3: this table is defined twice"),
+        ("a = 1\nb = null", "line 2: the value must be a number"),
         ("a = " + "[" * 50_000, "is not valid TOML"),
     ],
 )
@@ -123,7 +123,7 @@ def test_a_path_of_windows_is_not_read_as_something_else(tmp_path: Path) -> None
 
 
 def test_a_file_of_another_code_page_is_named_with_the_line(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="line 2 is no UTF-8"):
+    with pytest.raises(ConfigError, match="line 2 is not UTF-8"):
         read(tmp_path, 'a = 1\nb = "é"\n'.encode("cp1252"))
 
 

@@ -74,7 +74,7 @@ def test_a_notice_drains_the_node_and_nothing_else_does(cloud: Cloud, says: str)
     [
         (500, "TRUE", "status 500"),
         (302, "http://127.0.0.1:9/elsewhere", "status 302"),
-        (200, "x" * 70_000, "more than a notice has"),
+        (200, "x" * 70_000, "response is too large"),
         (200, "\x00", "answered with n"),
         (200, "[" * 9_000, "answered with n"),
     ],
@@ -150,7 +150,7 @@ def test_an_event_whose_type_is_no_word_is_passed_over() -> None:
     poll = NoticePoll("azure")
     poll.answered_untrusted(200, b"vm")
     events = b'{"Events": [{"EventType": {}}, {"EventType": "Preempt", "Resources": ["vm"]}]}'
-    assert poll.answered_untrusted(200, events) == "Preempt not before a time it does not name"
+    assert poll.answered_untrusted(200, events) == "Preempt not before an unspecified time"
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,7 @@ def test_a_cloud_that_was_guessed_and_is_out_of_reach_is_left_alone(
             nursery.cancel_scope.cancel()
 
     trio.run(main)
-    assert sum("out of reach" in record.message for record in caplog.records) == 1
+    assert sum("is unreachable" in record.message for record in caplog.records) == 1
 
 
 def test_older_machines_of_aws_are_known_by_their_firmware(tmp_path: Path) -> None:

@@ -99,7 +99,8 @@ def test_it_says_which_step_failed(tmp_path: Path) -> None:
                 address = node.addresses()[0]
                 stranger = address.replace(str(node.peer_id), str(SOMEBODY))
                 assert (
-                    await refusal(stranger) == "another peer answers there than the address names"
+                    await refusal(stranger)
+                    == "another peer answers there: its ID does not match the address"
                 )
                 assert (
                     await refusal(address)
@@ -109,7 +110,7 @@ def test_it_says_which_step_failed(tmp_path: Path) -> None:
                 said = await refusal(address)
                 assert said == "it refuses (busy): too many\\n\\x1b[31mstrangers"
             port = address.split("/")[4]
-            assert await refusal(address) == f"nobody answers at 127.0.0.1 port {port}"
+            assert await refusal(address) == f"no response from 127.0.0.1 port {port}"
 
     trio.run(main)
 
@@ -125,7 +126,7 @@ def test_what_is_no_libp2p_node_or_says_nothing_is_named_as_such() -> None:
                 listeners = await nursery.start(trio.serve_tcp, babble, 0)
                 port = listeners[0].socket.getsockname()[1]
                 said = await refusal(f"/ip4/127.0.0.1/tcp/{port}/p2p/{SOMEBODY}")
-                assert said == "what answers there is not a libp2p node that speaks Noise and Yamux"
+                assert said == "the remote end is not a libp2p node with Noise and Yamux"
                 target = read_target(f"/ip4/127.0.0.1/tcp/{silent.getsockname()[1]}/p2p/{SOMEBODY}")
 
                 def ask_shortly() -> None:
@@ -154,7 +155,7 @@ def test_an_address_it_cannot_dial_is_refused_with_an_example(address: str) -> N
 
 
 def test_an_address_that_no_machine_can_have_is_answered_by_nobody() -> None:
-    with pytest.raises(UnavailableError, match=r"nobody answers at 999\.0\.0\.1 port 1"):
+    with pytest.raises(UnavailableError, match=r"no response from 999\.0\.0\.1 port 1"):
         status_of(f"/ip4/999.0.0.1/tcp/1/p2p/{SOMEBODY}")
 
 
@@ -174,12 +175,12 @@ def test_a_node_that_was_away_is_seen_as_soon_as_it_is_back(tmp_path: Path) -> N
                     assert (up["status"]["step"], up["problem"]) == (41, None)
                     assert (other["status"], other["problem"]) == (
                         None,
-                        "another peer answers there than the address names",
+                        "another peer answers there: its ID does not match the address",
                     )
             with Asker([address]) as asker:
                 for _ in range(2):
                     (row,) = await away(asker.round)
-                    assert row["problem"] == f"nobody answers at 127.0.0.1 port {port}"
+                    assert row["problem"] == f"no response from 127.0.0.1 port {port}"
                 async with host(tmp_path, listen=f"/ip4/127.0.0.1/tcp/{port}") as node:
                     await Service(node, "status", answer=answer, accept=accept).start()
                     (row,) = await away(asker.round)
@@ -197,7 +198,7 @@ def test_a_temporary_folder_with_a_long_path_does_not_keep_it_from_asking(
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))  # taken, and nobody listens
         address = f"/ip4/127.0.0.1/tcp/{closed.getsockname()[1]}/p2p/{SOMEBODY}"
-        with pytest.raises(UnavailableError, match="nobody answers"):
+        with pytest.raises(UnavailableError, match="no response from"):
             status_of(address)
 
 

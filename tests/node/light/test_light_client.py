@@ -104,7 +104,7 @@ def test_it_says_which_step_failed(tmp_path: Path) -> None:
                 await Service(node, "status", answer=answer, accept=refuse).start()
                 refusal = await failure(address)
                 assert "it refuses (busy): too many\\n\\x1b[31mstrangers" in refusal
-            assert "nobody answers at 127.0.0.1" in (await failure(address))
+            assert "no response from 127.0.0.1" in (await failure(address))
 
     trio.run(main)
 
@@ -173,4 +173,4 @@ def test_many_are_asked_at_once_and_who_does_not_answer_holds_up_nobody(tmp_path
         assert up["status"]["state"] == "serving"
         assert up["problem"] is None
         assert gone["status"] is None
-        assert gone["problem"].startswith("nobody answers")
+        assert gone["problem"].startswith("no response from")

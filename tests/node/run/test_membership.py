@@ -165,7 +165,7 @@ def test_a_full_disk_costs_only_the_memory(
     found.remember(FAR)
     assert found.targets(SeededSigner(2).peer_id) == [FAR]
     assert found.learn(found.spec.canonical_bytes()) == found.spec
-    assert "not kept for the next start: cannot write" in caplog.text
+    assert "not saved for the next start: cannot write" in caplog.text
 
 
 def test_an_invite_without_an_address_is_said_to_lead_to_nobody(tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ def test_a_model_writes_the_same_text_for_the_same_seed(
 @pytest.mark.parametrize(
     ("about", "says"),
     [
-        ({"model": encode(MlpSpec(kind="mlp"))}, "writes no text"),
+        ({"model": encode(MlpSpec(kind="mlp"))}, "cannot generate text"),
         ({"model": {"kind": "nothing-here"}}, "not installed here"),
         ({"model": {"kind": "byte-transformer", "width": 32}}, "not the parameters"),
         ({"model": 3}, "not a model exported by murmura"),
@@ -66,7 +66,7 @@ def test_what_cannot_write_is_named(tmp_path: Path, about: dict[str, Any], says:
 
 def test_a_file_of_before_that_names_no_network_is_named(tmp_path: Path) -> None:
     write_tensors(tmp_path / "model", {}, {"run": "letters"})
-    with pytest.raises(ConfigError, match="which network"):
+    with pytest.raises(ConfigError, match="its architecture"):
         murmura.load_model(tmp_path / "model")
     with pytest.raises(ConfigError, match="no file"):
         murmura.load_model(tmp_path / "nowhere")

@@ -19,7 +19,7 @@ def test_what_changed_is_said_and_a_whole_checkpoint_fits(tmp_path: Path) -> Non
     lines = start_lines(new_run(start), tmp_path)
     assert "changed: training.steps: 6 -> 9" in lines
     assert "changed: pipeline.stages: 3 -> 2" in lines
-    assert lines[-1] == "the whole checkpoint is here and fits"
+    assert lines[-1] == "the checkpoint is complete and compatible"
 
 
 def test_another_model_is_refused(tmp_path: Path) -> None:
@@ -31,4 +31,4 @@ def test_another_model_is_refused(tmp_path: Path) -> None:
 
 def test_a_checkpoint_that_is_not_here_is_no_error(tmp_path: Path) -> None:
     start = write_old(tmp_path, 0, 1)
-    assert "must be on the disks of others" in start_lines(new_run(start), tmp_path)[-1]
+    assert "other members must have the missing files" in start_lines(new_run(start), tmp_path)[-1]

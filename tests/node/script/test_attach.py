@@ -180,7 +180,7 @@ def test_another_model_is_told_what_differs_and_a_second_optimizer_what_to_do(
         with pytest.raises(ConfigError, match=r"0\.weight has the shape 8x4 there, and 9x4 here"):
             attach(torch.optim.SGD(wider.parameters(), lr=0.1), swarm, model=wider)
         first = torch.optim.SGD(model.parameters(), lr=0.1)
-        with pytest.raises(ConfigError, match="begun by murmura"):
+        with pytest.raises(ConfigError, match="created by murmura"):
             murmura.Optimizer(swarm, first)
         with attach(first, swarm, model=model):
             other = make_model(2)

@@ -58,7 +58,7 @@ def test_an_optimizer_that_computes_the_loss_itself_is_refused_by_name() -> None
 def test_server_and_layer_in_one_script_and_what_they_refuse(swarm: murmura.Swarm) -> None:
     with pytest.raises(murmura.NodeError, match="no layer 'other'"):
         murmura.RemoteMixtureOfExperts(swarm, "other")
-    with pytest.raises(murmura.NodeError, match="nobody hosts"):
+    with pytest.raises(murmura.NodeError, match="could not find"):
         murmura.RemoteMixtureOfExperts(swarm, "ffn", wait_s=0.3)
     with pytest.raises(murmura.NodeError, match="cannot be hosted"):
         murmura.Server(swarm, {"ffn.0.1": nn.Linear(5, 4)}, optimizer=ADAM)

@@ -80,7 +80,7 @@ def test_who_never_met_anybody_is_told(tmp_path: Path, capsys: pytest.CaptureFix
             train(model, sgd)
 
     alone(tmp_path, body)
-    assert "nobody else took part while we trained" in capsys.readouterr().err
+    assert "no other peer took part" in capsys.readouterr().err
 
 
 def test_friends_are_told_of_each_other_and_of_the_next_average(
@@ -98,8 +98,8 @@ def test_friends_are_told_of_each_other_and_of_the_next_average(
 
     play(tmp_path, run_of(models[0], TOGETHER, None), body(0), body(1))
     told = capsys.readouterr().err
-    assert told.count("murmura: 1 friend with us, the next average is after 7 more steps") == 2
-    assert told.count("left with the model that 1 friend had in the last average") == 2
+    assert told.count("murmura: 1 peer with us, the next average is after 7 more steps") == 2
+    assert told.count("left with the model that 1 peer had in the last average") == 2
 
 
 def test_a_line_is_said_when_somebody_comes_or_goes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -109,7 +109,7 @@ def test_a_line_is_said_when_somebody_comes_or_goes(capsys: pytest.CaptureFixtur
     line.ended(Company(own_steps=3))
     told = capsys.readouterr().err.splitlines()
     assert [text.partition(",")[0] for text in told] == [
-        "murmura: 2 friends with us",
-        "murmura: nobody else is here",
-        "murmura: left; our last 3 steps are in no average",
+        "murmura: 2 peers with us",
+        "murmura: no other peers",
+        "murmura: left; our last 3 steps were not averaged",
     ]

@@ -115,7 +115,7 @@ def test_a_run_without_an_owner_has_no_list(tmp_path: Path) -> None:
     async def script(world: World) -> None:
         node = await start(world, "one", run=world.run_file())
         assert not node.guests.refuses(STRANGER.peer_id)
-        with pytest.raises(ControlError, match="everybody with an invite"):
+        with pytest.raises(ControlError, match="any peer with an invite"):
             node.guests.admit(STRANGER.peer_id)
         assert (await command_table(node)["guests"]({}))["owner"] is None
 

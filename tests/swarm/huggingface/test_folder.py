@@ -42,7 +42,7 @@ def test_weights_that_can_hold_code_are_refused_by_name(tmp_path: Path) -> None:
 
 
 def test_what_is_missing_is_named(tmp_path: Path) -> None:
-    with pytest.raises(DataError, match="no model folder"):
+    with pytest.raises(DataError, match="no model directory"):
         files_in(tmp_path / "nowhere")
     folder = folder_with(tmp_path / "half")
     (folder / "tokenizer.json").unlink()

@@ -99,7 +99,7 @@ def test_new_refuses_conflicting_options(text, capsys, flags):
 
 def test_neither_a_peer_nor_the_owner_can_choose_a_members_data():
     raw = msgpack.packb(RUN | {"data": {"kind": "own", "pattern": "diary"}})
-    with pytest.raises(RemoteProtocolError, match="names no folder"):
+    with pytest.raises(RemoteProtocolError, match="must not name a local path"):
         run_from_canonical_bytes_untrusted(raw, RunID(hashlib.sha256(raw).digest()))
     phase = Phase(steps=9, lr=0.1, step=0, data=ExamplesSpec(kind="examples", sha256="0" * 64))
     with pytest.raises(SchemaError, match="cannot replace"):

@@ -100,7 +100,7 @@ def test_two_stages_are_made_of_three_with_their_moments(tmp_path: Path) -> None
 
 def test_the_hash_of_another_checkpoint_is_refused(tmp_path: Path) -> None:
     start = dataclasses.replace(write_old(tmp_path, 0, 1, 2), sha256="0" * 64)
-    with pytest.raises(StartMissingError, match=r"not the whole that start\.sha256 names"):
+    with pytest.raises(StartMissingError, match=r"incomplete or does not match start\.sha256"):
         load(new_run(start), tmp_path, 0)
 
 
@@ -117,7 +117,7 @@ def test_a_file_that_was_changed_is_not_used(tmp_path: Path) -> None:
     raw = bytearray(file.read_bytes())
     raw[-1] ^= 1
     file.write_bytes(raw)
-    with pytest.raises(StartMissingError, match="another hash than its manifest says"):
+    with pytest.raises(StartMissingError, match="does not match the hash in its manifest"):
         load(run, tmp_path, 0)
 
 

@@ -60,13 +60,13 @@ def test_a_vote_of_another_run_is_refused(path: Path) -> None:
 
 def test_a_newer_format_is_refused_and_said_to_be_newer(path: Path) -> None:
     changed(path, format=2, secret=b"of the future")
-    with pytest.raises(FileRefusedError, match="a newer one has written it"):
+    with pytest.raises(FileRefusedError, match="from a newer release"):
         read_vote(path, RUN)
 
 
 def test_a_body_that_is_no_vote_is_refused(path: Path) -> None:
     changed(path, body=b"\x80\x81")
-    with pytest.raises(FileRefusedError, match="another hash"):
+    with pytest.raises(FileRefusedError, match="does not match its hash"):
         read_vote(path, RUN)
 
 
@@ -80,7 +80,7 @@ def test_a_file_that_may_not_be_read_is_refused(tmp_path: Path) -> None:
 def test_a_huge_file_is_not_read_at_all(path: Path) -> None:
     with path.open("r+b") as file:
         file.truncate(17 * 1024 * 1024)
-    with pytest.raises(FileRefusedError, match="larger than any"):
+    with pytest.raises(FileRefusedError, match="too large"):
         read_vote(path, RUN)
 
 

@@ -261,8 +261,8 @@ def test_two_liars_before_an_honest_donor_change_nothing(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("kind", "why"),
     [
-        (AnotherCheckpoint, "(1 of them sent what is not so)"),
-        (FalseBytes, "(1 of them sent what is not so)"),
+        (AnotherCheckpoint, "(1 of them sent invalid data)"),
+        (FalseBytes, "(1 of them sent invalid data)"),
         (SaysNothing, "(1 of them did not answer)"),
         (GivesNothing, "none of 1 other members gave it"),
     ],

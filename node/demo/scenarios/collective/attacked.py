@@ -139,7 +139,7 @@ def _train(
     folder.mkdir()
     names = [f"n{number + 1}" for number in range(peers - len(habits))]
     with Watch(folder, screen, view(plan.run.training.steps), NODE_FLAGS) as watch:
-        screen.say(f"start: {len(names)} honest peers, {len(habits)} that lie")
+        screen.say(f"start: {len(names)} honest peers, {len(habits)} Byzantine")
         invite = start_nodes(watch, plan.run_file, len(names), role="trains")
         for number, habit in enumerate(habits):
             name = f"a{number + 1}"
@@ -172,8 +172,8 @@ def _broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
         yield f"{figures.attackers - figures.attackers_banned} attackers are not banned everywhere"
     if not figures.loss_ratio_to_clean <= LOSS_RATIO_MAX:
         yield (
-            f"the held-out loss is {figures.loss_ratio_to_clean:.3f} times that of the honest peers alone; "
-            f"at most {LOSS_RATIO_MAX:g} is allowed"
+            f"the validation loss is {figures.loss_ratio_to_clean:.3f} times that of the honest peers alone; at most {LOSS_RATIO_MAX:g} is"
+            " allowed"
         )
     yield from figures.slow(SECONDS_MAX)
 

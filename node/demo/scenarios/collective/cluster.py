@@ -45,7 +45,7 @@ def view(steps: int) -> View[CollectiveCluster]:
     def headline(cluster: CollectiveCluster) -> Iterator[str]:
         yield f"step {cluster.step}/{steps}"
         if (loss := mean(snapshot.held_out_loss for snapshot in cluster.up)) is not None:
-            yield f"held-out loss {loss:.3f}"
+            yield f"validation loss {loss:.3f}"
         if (loss := mean(snapshot.loss for snapshot in cluster.up)) is not None:
             yield f"mean training loss {loss:.3f}"
         yield f"{len(cluster.up)} nodes up"

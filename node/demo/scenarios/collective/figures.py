@@ -67,8 +67,8 @@ def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
         return
     if not figures.loss_ratio <= LOSS_RATIO_MAX:
         yield (
-            f"the held-out loss is {figures.loss_ratio:.3f} times that of one process that averages every gradient; "
-            f"at most {LOSS_RATIO_MAX:g} is allowed"
+            f"the validation loss is {figures.loss_ratio:.3f} times that of one process that averages every"
+            f" gradient; at most {LOSS_RATIO_MAX:g} is allowed"
         )
     if not figures.bytes_ratio >= BYTES_RATIO_MIN:
         yield (

@@ -43,7 +43,7 @@ class Outcome:
 def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
     """Run the scenario. Raises NodeError when it could not finish."""
     if options.plant:
-        raise NodeError("the demo of outer steps has nothing to plant")
+        raise NodeError("the collective demo does not support injected bugs")
     plan = make_plan(folder / "run.toml", data=options.data, steps=options.steps or STEPS)
     outcome = train(plan, folder, screen)
     found = compared(REFERENCE, [plan.run_file, *outcome.models], folder, screen)
@@ -112,8 +112,8 @@ def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
 
 def _summary(figures: Figures) -> str:
     rows = [
-        ("held-out loss before, nats per byte", f"{figures.loss_before:.4f}"),
-        ("held-out loss after", f"{figures.loss:.4f}"),
+        ("validation loss before, nats per byte", f"{figures.loss_before:.4f}"),
+        ("validation loss after", f"{figures.loss:.4f}"),
         ("  one process that averages every gradient", f"{figures.loss_one_process:.4f}"),
         ("bytes of a peer per step, every one counted", f"{figures.bytes_per_step:,.0f}"),
         (

@@ -54,7 +54,7 @@ class Outcome:
 def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
     """Run the scenario. Raises NodeError when it could not finish."""
     if options.data or options.plant:
-        raise NodeError("the gossip demo trains on the digits, and has nothing to plant")
+        raise NodeError("the gossip demo trains on the digits, and does not support injected bugs")
     plan = make_plan(folder / "run.toml", steps=options.steps or STEPS)
     outcome = train(plan, folder, screen)
     asked = (plan.run_file, plan.kill_at, plan.join_at, *outcome.models.values())

@@ -40,7 +40,7 @@ class Outcome:
 def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
     """Run the scenario. Raises NodeError when it could not finish."""
     if options.plant:
-        raise NodeError("the demo of experts has nothing to plant")
+        raise NodeError("the moe demo does not support injected bugs")
     plan = make_plan(folder / "run.toml", data=options.data, steps=options.steps or STEPS)
     calm = train(plan, folder / "calm", screen, disturbed=False)
     outcome = train(plan, folder / "kill", screen, disturbed=True)
@@ -125,7 +125,7 @@ def train(plan: Plan, folder: Path, screen: Screen, *, disturbed: bool) -> Outco
 
 def _summary(figures: Figures) -> str:
     rows = [
-        ("held-out loss, one host killed, one node joined", figures.loss),
+        ("validation loss, one host killed, one node joined", figures.loss),
         ("  the same run undisturbed", figures.loss_undisturbed),
         ("  one process, the same samples, its best rate", figures.loss_one_process),
     ]

@@ -134,7 +134,7 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerI
 def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     """Yield a sentence for every bound that is broken."""
     if figures.honest_removed:
-        yield f"{figures.honest_removed} honest nodes were put out of the run"
+        yield f"{figures.honest_removed} honest nodes were evicted"
     if figures.microbatches_missing or figures.microbatches_repeated:
         yield (
             f"{figures.microbatches_missing} of {figures.microbatches_expected} microbatches were not counted, "
@@ -143,11 +143,10 @@ def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     if shortened:
         return
     if figures.attackers_removed < figures.attackers:
-        yield "nobody has found the node that computes wrongly"
+        yield "the faulty node was not detected"
     if not figures.loss_ratio_to_clean <= LOSS_RATIO_MAX:
         yield (
-            f"the held-out loss is {figures.loss_ratio_to_clean:.3f} times that of one process; "
-            f"at most {LOSS_RATIO_MAX:g} is allowed"
+            f"the validation loss is {figures.loss_ratio_to_clean:.3f} times that of one process; at most {LOSS_RATIO_MAX:g} is allowed"
         )
     yield from figures.slow(SECONDS_MAX)
 

@@ -100,8 +100,8 @@ def inexact(figures: Exact, dtype: str) -> Iterator[str]:
         )
     if not figures.relative_difference <= RELATIVE_DIFFERENCE_MAX:
         yield (
-            f"the held-out losses {figures.final_loss:.6f} and {figures.reference_loss:.6f} differ by "
-            f"{figures.relative_difference:.3g} of the reference's; at most {RELATIVE_DIFFERENCE_MAX:g} is allowed"
+            f"the validation losses {figures.final_loss:.6f} and {figures.reference_loss:.6f} differ by {figures.relative_difference:.3g} of the reference's; at most {RELATIVE_DIFFERENCE_MAX:g} is"
+            " allowed"
         )
     if figures.microbatches_missing:
         yield f"{figures.microbatches_missing} of {figures.microbatches_expected} microbatches were not counted"
@@ -130,7 +130,6 @@ def _amount(figures: Figures) -> Iterator[str]:
         yield f"{figures.tokens:,} tokens were trained on, at least {TOKENS_MIN:,} should be"
     if not figures.initial_loss - figures.final_loss >= LOSS_DROP_MIN:
         yield (
-            f"the held-out loss went from {figures.initial_loss:.3f} to {figures.final_loss:.3f}; "
-            f"it should fall by {LOSS_DROP_MIN:g} nat or more"
+            f"the validation loss went from {figures.initial_loss:.3f} to {figures.final_loss:.3f}; it should fall by {LOSS_DROP_MIN:g} nat or more"
         )
     yield from figures.slow(SECONDS_MAX)

@@ -113,7 +113,7 @@ def broken_bounds(figures: Figures, *, dtype: str) -> Iterator[str]:
     """Yield a sentence for every bound that is broken."""
     yield from inexact(figures, dtype)
     if figures.steps_lost is None:
-        yield "the run did not go on from its checkpoints"
+        yield "the run did not resume from its checkpoints"
     elif not 0 <= figures.steps_lost <= figures.steps_lost_allowed:
         yield f"{figures.steps_lost} steps were lost; at most {figures.steps_lost_allowed} are allowed"
 
@@ -214,8 +214,8 @@ def _summary(figures: Figures, comparison: Comparison) -> str:
             f"{'relative difference of the losses':<38}{figures.relative_difference:>14.1e}",
             f"{'largest difference of a parameter tensor':<39}{figures.parameter_difference:>13.1e}",
             "",
-            f"{figures.nodes} nodes lost power at step {figures.lost_at_step} of {figures.steps}, and went on from step"
-            f" {figures.resumed_step}: {figures.steps_lost} steps were made again.",
+            f"{figures.nodes} nodes lost power at step {figures.lost_at_step} of {figures.steps}, and resumed from step {figures.resumed_step}: {figures.steps_lost} steps were"
+            " repeated.",
             f"Of {figures.microbatches_expected:,} microbatches of the final history {figures.microbatches_missing} are"
             f" missing and {figures.microbatches_repeated} were counted again.",
             f"{comparison.parameters:,} parameters, {figures.seconds:.0f} s on {figures.cores} cores ({figures.processor}).",

@@ -37,8 +37,8 @@ def summary(
 def _side_by_side(figures: Figures) -> Iterator[str]:
     rows = (
         ("", "swarm", "one process"),
-        ("held-out loss before, nats per byte", *2 * (f"{figures.initial_loss:.6f}",)),
-        ("held-out loss after", f"{figures.final_loss:.6f}", f"{figures.reference_loss:.6f}"),
+        ("validation loss before, nats per byte", *2 * (f"{figures.initial_loss:.6f}",)),
+        ("validation loss after", f"{figures.final_loss:.6f}", f"{figures.reference_loss:.6f}"),
         (
             "tokens per second",
             f"{figures.tokens_per_second:,.0f}",

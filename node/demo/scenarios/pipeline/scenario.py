@@ -85,7 +85,7 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen, *, plant: str)
         trainer = kill_trainer(watch, _TRAINER)
         joined = None
         if plan.join_at is None:
-            screen.say("nobody joins late: the run is too short for that")
+            screen.say("no node joins late: the run is too short")
         else:
             join_at = plan.join_at
             watch.until(lambda cluster: cluster.step >= join_at, what="training")

@@ -51,7 +51,7 @@ def test_a_good_demo_breaks_no_bound() -> None:
         ({"steps": 99}, "99 steps"),
         ({"tokens": 399_999}, "399,999 tokens"),
         ({"final_loss": 4.6}, "from 5.572 to 4.600"),
-        ({"relative_difference": 2e-4}, "held-out losses"),
+        ({"relative_difference": 2e-4}, "validation losses"),
         ({"parameter_difference": 2e-4}, "parameters differ"),
         ({"parameter_difference": math.nan}, "parameters differ"),
         ({"nodes_killed": 0}, "no node was killed"),

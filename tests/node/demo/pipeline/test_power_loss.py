@@ -38,7 +38,7 @@ def test_a_good_story_breaks_no_bound() -> None:
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"steps_lost": None}, "did not go on"),
+        ({"steps_lost": None}, "did not resume"),
         ({"steps_lost": 18}, "18 steps were lost"),
         ({"relative_difference": 2e-4}, "differ by"),
         ({"microbatches_missing": 1}, "1 of 2880 microbatches were not counted"),
