@@ -58,7 +58,10 @@ def trunk_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
     """Count all but the experts: attention, gates, embedding and head."""
     width, places = model.width, sum(spec.grid)
     gate = width * places
-    if spec.scores == "cosine":
+    if spec.router == "x-moe":
+        part = COSINE_WIDTH // len(spec.grid)
+        gate = width * part * len(spec.grid) + part * places + 1
+    elif spec.scores == "cosine":
         gate = width * COSINE_WIDTH + COSINE_WIDTH * places + 1
     return model.layers * (4 * width**2 + gate) + 2 * _VOCABULARY * width
 

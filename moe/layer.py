@@ -11,16 +11,18 @@ experts that answered; one that does not answer the backward pass gives none.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
 import torch
 from torch import Tensor, nn
 
+from murmura.moe.competition import Competition, Contest, Responses
 from murmura.moe.errors import TooFewExpertsError
-from murmura.moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
+from murmura.moe.gate import balance_loss, expert_scores, gate_class
 from murmura.moe.network import Answered, ExpertNetwork
 from murmura.protocols.moe.dispatch import absurd
+from murmura.protocols.moe.settings import COMPETE_CHALLENGERS, COMPETE_SHARE, Router, Scores
 from murmura.protocols.moe.uid import ExpertUID, Grid
 
 ROUNDS_MAX: Final = 4
@@ -42,6 +44,13 @@ class _Call:
     """(m,) int64"""
     x: Tensor
     """(m, C)"""
+
+    def restricted(self, used: Tensor) -> _Call:
+        """Return the call with only those groups that use its expert. `used` is (G, N) bool."""
+        groups = used[self.groups, self.column]  # (g,)
+        rows = groups.repeat_interleave(len(self.rows) // len(groups))  # (m,)
+        answered = replace(self.answered, y=self.answered.y[rows])
+        return _Call(answered, self.column, self.groups[groups], self.rows[rows], self.x[rows])
 
 
 @dataclass(slots=True)
@@ -66,7 +75,7 @@ class RemoteMixtureOfExperts(nn.Module):
       k: experts for each row, or sample.
       k_min: fewer answers are an error.
       route: `sample` decides once for each sample, by the mean over its middle dimensions.
-      scores: the kind of gate.
+      router, scores, compete_share, compete_challengers: as in `MoeSpec`.
       noise: standard deviation of the noise on scores in training.
     """
 
@@ -79,15 +88,20 @@ class RemoteMixtureOfExperts(nn.Module):
         k: int = 4,
         k_min: int = 1,
         route: Literal["token", "sample"] = "token",
-        scores: Literal["product", "cosine"] = "product",
+        router: Router = "top-k",
+        scores: Scores = "product",
+        compete_share: float = COMPETE_SHARE,
+        compete_challengers: int = COMPETE_CHALLENGERS,
         noise: float = 0.0,
         generator: torch.Generator | None = None,
     ) -> None:
         super().__init__()
         if not 1 <= k_min <= k:
-            raise ValueError(f"k_min must be 1 to k ({k}), not {k_min}")
-        gate = CosineGate if scores == "cosine" else ProductKeyGate
-        self.gate = gate(width, grid.sizes, noise=noise, generator=generator)
+            raise ValueError(f"k_min must be between 1 and k ({k}), not {k_min}")
+        self.gate = gate_class(router, scores)(width, grid.sizes, noise=noise, generator=generator)
+        self.competition = (
+            Competition(compete_share, compete_challengers) if router == "compete" else None
+        )
         self.grid = grid
         self.k = k
         self.k_min = k_min
@@ -96,18 +110,34 @@ class RemoteMixtureOfExperts(nn.Module):
         self.stats = LayerStats()
         self.balance: Tensor = torch.zeros(())
         """Of the last forward pass: add it, weighted, to the loss. See `moe.gate.balance_loss`."""
+        self.competition_loss: Tensor = torch.zeros(())
+        """Likewise; 0 unless experts competed. See `moe.competition`."""
 
     def forward(self, x: Tensor) -> Tensor:
         """Map (..., C) to (..., C). Raises TooFewExpertsError."""
         rows = x.reshape(-1, x.shape[-1])  # (R, C)
         groups, size = self._groups(x, rows)  # (G, C); R = G * size
-        scores, uids = self._scores(groups)  # (G, N)
+        coordinates = self.gate(groups)  # (G, S_i) for each i
+        scores, uids = self._scores(coordinates)  # (G, N)
         # Calls stay on the CPU, also in the graph. Autograd has one thread per GPU: if it waited
         # for answers, an expert on the same GPU could never compute its own backward pass.
-        sent, scores = (each.to("cpu", self.gate.keys.weight.dtype) for each in (rows, scores))
-        calls, answered = self._ask(sent.detach(), size, scores.detach(), uids)
-        weights = scores.masked_fill(~answered, -torch.inf).softmax(dim=1)  # (G, N)
-        return _combine(self._network, sent, calls, weights, self.stats).to(x).view(x.shape)
+        dtype = next(self.gate.parameters()).dtype
+        sent, scores = (each.to("cpu", dtype) for each in (rows, scores))
+        candidates = self._candidates(scores.detach())
+        calls, answered = self._ask(sent.detach(), size, scores.detach(), uids, candidates)
+        weights = self.gate.weights(coordinates, scores, answered, self.k)  # (G, N)
+        if candidates.any():
+            contest = Contest(scores, candidates, _responses(calls, _received(calls)), self.k)
+            calls = [call.restricted(contest.used) for call in calls]
+            calls = [call for call in calls if len(call.rows)]
+            y = self._outputs(sent, calls)
+            used = _responses(calls, y)
+            weights = contest.weights(weights, used)
+            self.competition_loss = contest.loss(used).to(x.device)
+        else:
+            y = self._outputs(sent, calls)
+            self.competition_loss = torch.zeros_like(self.balance)
+        return _combine(sent, calls, y, weights).to(x).view(x.shape)
 
     def _groups(self, x: Tensor, rows: Tensor) -> tuple[Tensor, int]:
         if self.route == "token" or x.dim() < 3:
@@ -115,22 +145,28 @@ class RemoteMixtureOfExperts(nn.Module):
         means = x.flatten(1, -2).mean(dim=1)  # (samples, C)
         return means, len(rows) // len(means)
 
-    def _scores(self, groups: Tensor) -> tuple[Tensor, Sequence[ExpertUID]]:
+    def _scores(self, coordinates: Sequence[Tensor]) -> tuple[Tensor, Sequence[ExpertUID]]:
         """Return the scores of the experts that are looked at, with noise in training, and set `balance`."""
-        coordinates = self.gate(groups)  # (G, S_i) for each i
+        groups, device = len(coordinates[0]), coordinates[0].device
         best = [of.detach().amax(dim=0).tolist() for of in coordinates]
         uids = self._network.find(self.grid, best, beam=max(BEAM_MIN, 4 * self.k))
         if not uids:
-            raise TooFewExpertsError(self.grid.layer, rows=len(groups), k_min=self.k_min, tried=())
-        places = torch.tensor([uid.place for uid in uids], device=groups.device)  # (N, D)
+            raise TooFewExpertsError(self.grid.layer, rows=groups, k_min=self.k_min, tried=())
+        places = torch.tensor([uid.place for uid in uids], device=device)  # (N, D)
         scores = expert_scores(coordinates, places)
         chosen = scores.topk(min(self.k, len(uids)), dim=1).indices
         self.balance = balance_loss(scores, chosen)
         return scores, uids
 
+    def _candidates(self, scores: Tensor) -> Tensor:
+        """Return which experts compete for which groups, (G, N) bool. They do so only in training."""
+        if self.competition is None or not (self.training and torch.is_grad_enabled()):
+            return torch.zeros_like(scores, dtype=torch.bool)
+        return self.competition.sample(scores, self.k, self.gate.generator)
+
     @torch.no_grad()
     def _ask(
-        self, rows: Tensor, size: int, scores: Tensor, uids: Sequence[ExpertUID]
+        self, rows: Tensor, size: int, scores: Tensor, uids: Sequence[ExpertUID], candidates: Tensor
     ) -> tuple[list[_Call], Tensor]:
         """Ask experts until every group has its answers. Return the calls, and who answered whom: (G, N) bool."""
         answered = torch.zeros(scores.shape, dtype=torch.bool, device=scores.device)
@@ -138,14 +174,17 @@ class RemoteMixtureOfExperts(nn.Module):
         calls: list[_Call] = []
         wanting = torch.arange(len(scores), device=scores.device)  # groups that want more answers
         for round_index in range(ROUNDS_MAX):
-            missing = self.k if round_index == 0 else 1
-            chosen = self._choose(scores, tried, wanting, missing)
+            if round_index == 0:
+                asked = _best_untried(scores, tried, wanting, self.k) | candidates
+            else:
+                asked = _best_untried(scores, tried, wanting, 1)
+            columns = asked.any(dim=0).nonzero().flatten().tolist()
+            chosen = [(column, asked[:, column].nonzero().flatten()) for column in columns]
             if not chosen:
                 break
             made = self._call(rows, size, uids, chosen)
             dead = {column for column, _ in chosen} - {call.column for call in made}
-            for column, groups in chosen:
-                tried[groups, column] = True
+            tried |= asked
             for column in dead:
                 tried[:, column] = True  # it failed for some: not asked again for others
             for call in made:
@@ -159,18 +198,6 @@ class RemoteMixtureOfExperts(nn.Module):
         raise TooFewExpertsError(
             self.grid.layer, rows=len(wanting) * size, k_min=self.k_min, tried=names
         )
-
-    def _choose(
-        self, scores: Tensor, tried: Tensor, wanting: Tensor, count: int
-    ) -> list[tuple[int, Tensor]]:
-        """Return which columns are asked for which groups next."""
-        open_scores = scores[wanting].masked_fill(tried[wanting], -torch.inf)  # (w, N)
-        best = open_scores.topk(min(count, scores.shape[1]), dim=1)
-        usable = best.values > -torch.inf
-        return [
-            (column, wanting[((best.indices == column) & usable).any(dim=1)])
-            for column in sorted(set(best.indices[usable].tolist()))
-        ]
 
     def _call(
         self,
@@ -203,22 +230,46 @@ class RemoteMixtureOfExperts(nn.Module):
         sizes = [float(call.answered.y.square().mean().sqrt()) for call in calls]
         wrong = set(absurd(sizes, input_size))
         for index in wrong:
-            self._network.wrong(calls[index].answered, "an output far larger than all others")
+            self._network.wrong(
+                calls[index].answered, "an expert's output is far larger than all others"
+            )
         return [call for index, call in enumerate(calls) if index not in wrong]
 
-
-def _combine(
-    network: ExpertNetwork, rows: Tensor, calls: Sequence[_Call], weights: Tensor, stats: LayerStats
-) -> Tensor:
-    """Return the weighted sum of the outputs, (R, C), with a graph that leads back through the calls."""
-    index = torch.cat([call.rows for call in calls])  # (M,)
-    columns = torch.cat([torch.full_like(call.rows, call.column) for call in calls])  # (M,)
-    if torch.is_grad_enabled():
+    def _outputs(self, rows: Tensor, calls: Sequence[_Call]) -> Tensor:
+        """Return the outputs of all calls, (M, C), with a graph that leads back through them."""
+        if not torch.is_grad_enabled():
+            return _received(calls)
         # The second tensor makes autograd come back here even when the rows need no gradient.
         hook = torch.empty((), requires_grad=True)
-        y: Any = _Outputs.apply(rows, hook, network, calls, stats)  # type: ignore[no-untyped-call]
-    else:
-        y = torch.cat([call.answered.y for call in calls])  # (M, C)
+        y: Tensor = _Outputs.apply(rows, hook, self._network, calls, self.stats)  # type: ignore[no-untyped-call]
+        return y
+
+
+def _best_untried(scores: Tensor, tried: Tensor, wanting: Tensor, count: int) -> Tensor:
+    """Return up to `count` experts to ask next for each of the groups `wanting`, (G, N) bool."""
+    open_scores = scores[wanting].masked_fill(tried[wanting], -torch.inf)  # (w, N)
+    best = open_scores.topk(min(count, scores.shape[1]), dim=1)
+    asked = torch.zeros_like(tried)
+    asked[wanting[:, None], best.indices] = best.values > -torch.inf
+    return asked
+
+
+def _received(calls: Sequence[_Call]) -> Tensor:
+    """Return the outputs of all calls, (M, C), without a graph."""
+    return torch.cat([call.answered.y for call in calls])
+
+
+def _responses(calls: Sequence[_Call], y: Tensor) -> Responses:
+    """Label the calls' outputs (M, C) with their groups and experts."""
+    groups = torch.cat([call.groups for call in calls])
+    columns = torch.cat([torch.full_like(call.groups, call.column) for call in calls])
+    return Responses(groups, columns, y.view(len(groups), -1))
+
+
+def _combine(rows: Tensor, calls: Sequence[_Call], y: Tensor, weights: Tensor) -> Tensor:
+    """Return the weighted sum, (R, C), of the calls' outputs (M, C)."""
+    index = torch.cat([call.rows for call in calls])  # (M,)
+    columns = torch.cat([torch.full_like(call.rows, call.column) for call in calls])  # (M,)
     size = len(rows) // len(weights)
     shares = weights[index // size, columns]  # (M,)
     out = torch.zeros_like(rows)
@@ -239,7 +290,7 @@ class _Outputs(torch.autograd.Function):
     ) -> Tensor:
         ctx.network, ctx.calls, ctx.stats = network, calls, stats
         ctx.shape = rows.shape
-        return torch.cat([call.answered.y for call in calls])
+        return _received(calls)
 
     @staticmethod
     def backward(ctx: Any, grad_y: Tensor) -> tuple[Tensor | None, ...]:

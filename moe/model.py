@@ -14,7 +14,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from murmura.moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
+from murmura.moe.competition import Competition, Contest, Responses
+from murmura.moe.gate import balance_loss, expert_scores, gate_class
 from murmura.moe.info import EXPERT_PREFIX
 from murmura.moe.layer import RemoteMixtureOfExperts
 from murmura.moe.network import ExpertNetwork
@@ -90,7 +91,10 @@ def build_remote(
             k=spec.k,
             k_min=spec.k_min,
             route=spec.route,
+            router=spec.router,
             scores=spec.scores,
+            compete_share=spec.compete_share,
+            compete_challengers=spec.compete_challengers,
             noise=spec.noise,
         )
 
@@ -114,6 +118,15 @@ def mixtures(stage: nn.Module) -> Iterable[Any]:
         yield layer.mlp
 
 
+def auxiliary_loss(stage: nn.Module, spec: MoeSpec) -> Tensor:
+    """Return what the routers add to the loss of the last forward pass, ()."""
+    loss = spec.balance * torch.stack([mixture.balance for mixture in mixtures(stage)]).sum()
+    if spec.router != "compete":
+        return loss
+    competition = torch.stack([mixture.competition_loss for mixture in mixtures(stage)]).sum()
+    return loss + spec.compete_weight * competition
+
+
 class LocalMixture(nn.Module):
     """What RemoteMixtureOfExperts computes when every expert answers, in one process. Routes tokens only."""
 
@@ -122,29 +135,50 @@ class LocalMixture(nn.Module):
     ) -> None:
         super().__init__()
         if spec.route != "token":
-            raise ValueError("only routing by token is offered in one process")
-        gate = CosineGate if spec.scores == "cosine" else ProductKeyGate
-        self.gate = gate(width, grid.sizes, noise=spec.noise)
+            raise ValueError("a model with moe.route = 'sample' cannot run in a single process")
+        self.gate = gate_class(spec.router, spec.scores)(width, grid.sizes, noise=spec.noise)
+        self.competition = (
+            Competition(spec.compete_share, spec.compete_challengers)
+            if spec.router == "compete"
+            else None
+        )
         self.k = spec.k
         self.experts = nn.ModuleDict(
             {str(uid).replace(".", "-"): module for uid, module in experts.items()}
         )
         self.places = torch.tensor([uid.place for uid in experts])
         self.balance: Tensor = torch.zeros(())
+        self.competition_loss: Tensor = torch.zeros(())
 
     def forward(self, x: Tensor) -> Tensor:
         """Map (..., C) to (..., C)."""
         rows = x.reshape(-1, x.shape[-1])  # (R, C)
-        scores = expert_scores(self.gate(rows), self.places)  # (R, N)
-        best = scores.topk(self.k, dim=1)
-        self.balance = balance_loss(scores, best.indices)
-        weights = best.values.softmax(dim=1)  # (R, k)
-        out = torch.zeros_like(rows)
-        for column, expert in enumerate(self.experts.values()):
-            row, place = (best.indices == column).nonzero(as_tuple=True)
-            y = expert(rows[row])  # (m, C); m may be 0, and the expert's gradient is 0 then
-            out = out.index_add(0, row, weights[row, place, None] * y)
-        return out.view(x.shape)
+        coordinates = self.gate(rows)
+        scores = expert_scores(coordinates, self.places)  # (R, N)
+        best = scores.topk(self.k, dim=1).indices
+        self.balance = balance_loss(scores, best)
+        self.competition_loss = torch.zeros_like(self.balance)
+        chosen = torch.zeros_like(scores, dtype=torch.bool).scatter(1, best, True)
+        weights = self.gate.weights(coordinates, scores, chosen, self.k)  # (R, N)
+        candidates = torch.zeros_like(chosen)
+        if self.competition is not None and self.training and torch.is_grad_enabled():
+            candidates = self.competition.sample(scores.detach(), self.k, self.gate.generator)
+        if candidates.any():
+            with torch.no_grad():
+                responses = self._respond(rows, chosen | candidates)
+            contest = Contest(scores, candidates, responses, self.k)
+            used = self._respond(rows, contest.used)
+            weights, self.competition_loss = contest.weights(weights, used), contest.loss(used)
+        else:
+            used = self._respond(rows, chosen)
+        weighted = weights[used.groups, used.columns, None] * used.y
+        return torch.zeros_like(rows).index_add(0, used.groups, weighted).view(x.shape)
+
+    def _respond(self, rows: Tensor, asked: Tensor) -> Responses:
+        """Run each expert on the rows that `asked` (R, N) marks. Without rows, its gradient is 0."""
+        columns, groups = asked.T.nonzero(as_tuple=True)
+        y = [expert(rows[asked[:, column]]) for column, expert in enumerate(self.experts.values())]
+        return Responses(groups, columns, torch.cat(y))
 
 
 def expert_parameter(uid: ExpertUID, name: str) -> str:

@@ -7,11 +7,10 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-import torch
 from torch import Tensor, nn
 
 from murmura.moe.errors import TooFewExpertsError
-from murmura.moe.model import build_remote, mixtures
+from murmura.moe.model import auxiliary_loss, build_remote
 from murmura.moe.network import ExpertNetwork
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
@@ -57,7 +56,7 @@ class MoeTask(TextTask):
         return None
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
-        """Return the mean loss over a batch, (), in training with the balance of its experts. Raises TooFewExpertsError."""
+        """Return the mean loss over a batch, (), in training with the routers' losses. Raises TooFewExpertsError."""
         give_up_s = time.monotonic() + PATIENCE_S
         while True:
             try:
@@ -66,11 +65,8 @@ class MoeTask(TextTask):
                 self._failed(error)
                 if time.monotonic() > give_up_s:
                     raise
-                log.warning("step tried again: reason=%s", error)
+                log.warning("retrying the step: reason=%s", error)
                 check_interrupt()
                 time.sleep(_PAUSE_S)
                 continue
-            if module.training:
-                balance = torch.stack([mixture.balance for mixture in mixtures(module)]).sum()
-                return loss + self._moe.balance * balance
-            return loss
+            return loss + auxiliary_loss(module, self._moe) if module.training else loss

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Final, Literal
+from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.moe.uid import DIMENSIONS_MAX, ExpertUID, Grid
@@ -16,6 +16,11 @@ COSINE_WIDTH: Final = 16
 """Of the space in which cosines are taken: small, as in X-MoE, so that inputs stay spread."""
 EXPERTS_MAX: Final = 4096
 """In all layers of a run: every node that hosts watches all of them."""
+COMPETE_SHARE: Final = 0.05
+COMPETE_CHALLENGERS: Final = 6
+
+Router: TypeAlias = Literal["top-k", "x-moe", "compete"]
+Scores: TypeAlias = Literal["product", "cosine"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +28,12 @@ class MoeSpec:
     """Feed-forward experts distributed over the nodes (Learning@home, arXiv:2002.04013)."""
 
     CAN_START: ClassVar[bool] = True
+    ADDED: ClassVar[tuple[str, ...]] = (
+        "router",
+        "compete_share",
+        "compete_challengers",
+        "compete_weight",
+    )
 
     grid: Annotated[tuple[Annotated[int, Range(1, EXPERTS_MAX)], ...], Size(1, DIMENSIONS_MAX)] = (
         4,
@@ -37,8 +48,24 @@ class MoeSpec:
     """`sample` routes a whole sequence by its mean, as in the paper. That needs fewer calls, but
     the routing is not causal.
     """
-    scores: Literal["product", "cosine"] = "product"
-    """The gate's scoring function. `cosine` counters representation collapse (arXiv:2204.09179)."""
+    router: Router = "top-k"
+    """How tokens are assigned to experts. `top-k` takes the gate's best scores. `x-moe` scores by
+    cosine similarity in a low-dimensional space, with a learned temperature (arXiv:2204.09179).
+    `compete` also trains the gate to predict which experts respond most strongly (CompeteSMoE,
+    arXiv:2505.13380), at the cost of more traffic.
+    """
+    scores: Scores = "product"
+    """The gate's scoring function for `top-k` and `compete`: a dot product or a cosine for each
+    coordinate. `x-moe` ignores it.
+    """
+    compete_share: Annotated[float, Range(0.001, 1.0)] = COMPETE_SHARE
+    """With `compete`, the fraction of each training batch for which experts compete."""
+    compete_challengers: Annotated[int, Range(1, 256)] = COMPETE_CHALLENGERS
+    """With `compete`, the random experts that compete with the gate's `k` choices. On average, a
+    token is sent to at most `k + compete_share * compete_challengers` experts.
+    """
+    compete_weight: Annotated[float, Range(0.0, 10.0)] = 0.01
+    """With `compete`, the weight of the distillation and diversity losses."""
     hidden: Annotated[int, Range(1, 1 << 20)] = 256
     """Hidden size of an expert."""
     noise: Annotated[float, Range(0.0, 10.0)] = 0.2

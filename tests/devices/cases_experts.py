@@ -19,16 +19,21 @@ async def host_on(node, device, uid=UID):
     return await node.peer.host(uid, partial(expert_of, uid), SGD, row=(WIDTH,), device=device)
 
 
-def test_a_layer_and_its_experts_can_share_a_gpu(card):
+@pytest.mark.parametrize(
+    ("router", "k"), [("top-k", 2), ("x-moe", 1), ("x-moe", 2), ("compete", 2)]
+)
+def test_a_layer_and_its_experts_can_share_a_gpu(card, router, k):
     def differentiate(network, device):
         torch.manual_seed(0)
-        layer = RemoteMixtureOfExperts(network, GRID, WIDTH, k=2).to(device)
+        layer = RemoteMixtureOfExperts(
+            network, GRID, WIDTH, k=k, router=router, compete_share=0.5
+        ).to(device)
         x = rows().to(device).requires_grad_()
         y = layer(x)
-        assert y.device == x.device
-        (y.square().sum() + layer.balance).backward()
+        assert y.device == layer.competition_loss.device == x.device
+        (y.square().sum() + layer.balance + layer.competition_loss).backward()
         assert not layer.stats.gradients_missing
-        return y.detach().cpu(), x.grad.cpu(), layer.gate.keys.weight.grad.cpu()
+        return y.detach().cpu(), x.grad.cpu(), [each.grad.cpu() for each in layer.parameters()]
 
     async def main(device):
         async with nodes(2) as (_, both):

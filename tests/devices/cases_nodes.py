@@ -61,6 +61,15 @@ def test_a_gpu_and_a_cpu_train_together(card, tmp_path, mode):
         torch.testing.assert_close(ours, theirs, rtol=0, atol=0)
 
 
+@pytest.mark.parametrize("router", ["x-moe", "compete"])
+def test_a_gpu_trains_each_router(card, tmp_path, router):
+    run_file = write_run(tmp_path, "moe")
+    run_file.write_text(f'{run_file.read_text()}router = "{router}"\n')
+    (trained,) = train_on(run_file, "cuda")
+    assert card.products > 40
+    assert all(tensor.isfinite().all() for tensor in trained.values())
+
+
 @pytest.mark.parametrize("mode", TABLES)
 def test_a_node_recovers_from_out_of_memory(card, tmp_path, mode):
     run_file = write_run(tmp_path, mode)

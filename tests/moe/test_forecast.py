@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import Any, Literal, cast
+from typing import Any, cast
 
 import pytest
 
@@ -12,9 +12,12 @@ from murmura.moe.model import build_feed_forward, build_remote
 from tests.moe.keepers import MODEL, SPEC, SPEC_OF_RUN, UIDS
 
 
-@pytest.mark.parametrize("scores", ["product", "cosine"])
-def test_parameters_are_counted_without_torch(scores: Literal["product", "cosine"]) -> None:
-    spec = dataclasses.replace(SPEC, scores=scores)
+@pytest.mark.parametrize(
+    "table",
+    [{}, {"scores": "cosine"}, {"router": "x-moe"}, {"router": "x-moe", "grid": (2, 1, 2)}],
+)
+def test_parameters_are_counted_without_torch(table: dict[str, Any]) -> None:
+    spec = dataclasses.replace(SPEC, **table)
     trunk, expert = forecast(dataclasses.replace(SPEC_OF_RUN, table=spec))
     built = build_remote(MODEL, spec, 1, cast("Any", None))
     assert trunk.parameters == sum(p.numel() for p in built.parameters())

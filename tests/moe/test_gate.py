@@ -4,8 +4,10 @@ import itertools
 
 import pytest
 import torch
+import torch.nn.functional as F
+from torch import Tensor
 
-from murmura.moe.gate import CosineGate, ProductKeyGate, balance_loss, expert_scores
+from murmura.moe.gate import CosineGate, ProductKeyGate, XMoeGate, balance_loss, expert_scores
 
 
 @pytest.mark.parametrize("kind", [ProductKeyGate, CosineGate])
@@ -23,6 +25,46 @@ def test_cosine_scores_do_not_depend_on_the_size_of_the_input() -> None:
     gate, x = CosineGate(6, (3,)), torch.randn(5, 6)
     torch.testing.assert_close(gate(x)[0], gate(100 * x)[0])
     assert gate(x)[0].abs().max() <= 1 / 0.3 + 1e-4
+
+
+def x_moe_cosines(gate: XMoeGate, x: Tensor, places: Tensor) -> Tensor:
+    """Return cos(W h, e) as in the paper, with every expert's embedding written out."""
+    tables = F.normalize(gate.embeddings, dim=1).split(list(gate.sizes))  # type: ignore[no-untyped-call]
+    embeddings = torch.cat([table[places[:, i]] for i, table in enumerate(tables)], dim=1)
+    return F.cosine_similarity(gate.project(x)[:, None], embeddings[None], dim=2)
+
+
+@pytest.mark.parametrize("k", [1, 2])
+@pytest.mark.parametrize("sizes", [(5,), (3, 4), (3, 2, 2)])
+def test_x_moe_has_the_papers_scores_weights_and_gradients(sizes: tuple[int, ...], k: int) -> None:
+    torch.manual_seed(0)
+    gate, x = XMoeGate(6, sizes), torch.randn(7, 6, requires_grad=True)
+    with torch.no_grad():
+        gate.log_temperature.fill_(-0.5)
+        gate.embeddings.mul_(0.5 + torch.rand(sum(sizes), 1))
+    places = torch.tensor(list(itertools.product(*map(range, sizes))))
+    cosines, coordinates = x_moe_cosines(gate, x, places), gate(x)
+    scores = expert_scores(coordinates, places)
+    torch.testing.assert_close(scores, cosines / 0.3)
+
+    used = scores >= scores.topk(k, dim=1).values[:, -1:]
+    expected = (cosines / gate.log_temperature.exp()).softmax(dim=1) * used
+    if k > 1:
+        expected = expected / expected.sum(dim=1, keepdim=True)
+    weights = gate.weights(coordinates, scores, used, k)
+    torch.testing.assert_close(weights, expected)
+    inputs, upstream = [x, *gate.parameters()], torch.randn_like(weights)
+    gradients = torch.autograd.grad(weights, inputs, upstream)
+    torch.testing.assert_close(gradients, torch.autograd.grad(expected, inputs, upstream))
+    assert all(gradient.abs().max() > 1e-3 for gradient in gradients)
+
+
+def test_the_balance_loss_does_not_train_x_moes_temperature() -> None:
+    gate = XMoeGate(6, (4,), noise=0.2)
+    (scores,) = gate(torch.randn(9, 6))
+    torch.autograd.backward(balance_loss(scores, scores.argmax(dim=1, keepdim=True)))
+    assert gate.embeddings.grad is not None
+    assert gate.log_temperature.grad is None
 
 
 def test_noise_is_added_in_training_only() -> None:

@@ -9,7 +9,7 @@ from torch import Tensor
 
 from murmura.moe.errors import BridgeClosedError, TooFewExpertsError
 from murmura.moe.gate import expert_scores
-from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.moe.layer import BEAM_MIN, RemoteMixtureOfExperts
 from murmura.protocols.moe.messages import Output, encode_message
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.swarm.calls import Answer, Incoming
@@ -49,7 +49,7 @@ async def spread(made: list[Node] | tuple[Node, ...]) -> None:
 
 def gradients(layer: RemoteMixtureOfExperts, x: Tensor, weight: Tensor) -> tuple[Tensor, ...]:
     y = layer(x)
-    return (y.detach(), *torch.autograd.grad((y * weight).sum(), [x, layer.gate.keys.weight]))
+    return (y.detach(), *torch.autograd.grad((y * weight).sum(), [x, next(layer.parameters())]))
 
 
 @pytest.mark.parametrize("k", [1, 2, 4])
@@ -64,7 +64,7 @@ def test_outputs_and_gradients_are_those_of_the_same_mixture_in_one_process(k: i
             scores = expert_scores(layer.gate(x), places)
             expected = local_mixture(x, scores, modules, k)
             loss = (expected * weight).sum()
-            wanted = torch.autograd.grad(loss, [x, layer.gate.keys.weight], retain_graph=True)
+            wanted = torch.autograd.grad(loss, [x, *layer.parameters()], retain_graph=True)
             torch.testing.assert_close(y, expected)
             torch.testing.assert_close(grad_x, wanted[0])
             torch.testing.assert_close(grad_keys, wanted[1])
@@ -145,6 +145,29 @@ def test_a_dead_host_is_left_out_and_reported() -> None:
             outputs = torch.stack([expert_of(uid)(x) for uid in UIDS], dim=1)
             torch.testing.assert_close(y, (weights[:, :, None] * outputs).sum(1).detach())
             assert torch.isfinite(grad_x).all()
+
+    virtual_time.run(main)
+
+
+def test_x_moe_finds_the_best_experts_of_a_sparse_grid_and_omits_a_dead_one() -> None:
+    async def main() -> None:
+        grid = Grid("ffn", (8, 8))
+        uids = list(grid.uids())[::3]
+        assert len(uids) > BEAM_MIN
+        async with nodes(3) as (network, made):
+            torch.manual_seed(3)
+            layer = RemoteMixtureOfExperts(made[0].peer.network, grid, WIDTH, k=3, router="x-moe")
+            x = rows(1)
+            scores = expert_scores(layer.gate(x), torch.tensor([uid.place for uid in uids]))
+            first, *others = scores[0].topk(3).indices.tolist()
+            for index, uid in enumerate(uids):
+                await made[2 if index == first else 1].serve(uid)
+            await until_known(made[0], len(uids), grid)
+            network.crash(made[2].me)
+            y = await in_thread(layer, x)
+            assert layer.stats.experts_missing == 1
+            modules = [expert_of(uids[index]) for index in others]
+            torch.testing.assert_close(y, local_mixture(x, scores[:, others], modules, 2))
 
     virtual_time.run(main)
 

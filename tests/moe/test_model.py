@@ -8,7 +8,13 @@ import pytest
 import torch
 import trio
 
-from murmura.moe.model import build_feed_forward, build_local, build_remote, mixtures
+from murmura.moe.model import (
+    auxiliary_loss,
+    build_feed_forward,
+    build_local,
+    build_remote,
+    mixtures,
+)
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
 from tests.moe.nodes import SGD, in_thread, nodes, until_known
@@ -17,9 +23,20 @@ pytestmark = pytest.mark.trio
 MODEL = ByteTransformerSpec(layers=2, width=8, heads=2, context=8)
 
 
-@pytest.mark.parametrize("scores", ["product", "cosine"])
-def test_remote_and_local_transformers_have_equal_losses_and_gradients(scores: str) -> None:
-    spec = MoeSpec(grid=(2, 2), hidden=8, noise=0.0, scores=scores)  # type: ignore[arg-type]
+@pytest.mark.parametrize(
+    "table",
+    [
+        {},
+        {"scores": "cosine"},
+        {"router": "x-moe"},
+        {"router": "x-moe", "k": 1},
+        {"router": "compete", "compete_share": 1.0},
+    ],
+)
+def test_remote_and_local_transformers_have_equal_losses_and_gradients(
+    table: dict[str, Any],
+) -> None:
+    spec = MoeSpec(grid=(2, 2), hidden=8, noise=0.0, balance=1.0, compete_weight=1.0, **table)
 
     async def main() -> None:
         async with nodes(3) as (_, made):
@@ -41,7 +58,7 @@ def test_remote_and_local_transformers_have_equal_losses_and_gradients(scores: s
             assert set(names) == {name for name in wanted if ".experts." not in name}
 
             def look(module: Any) -> tuple[torch.Tensor, ...]:
-                loss = module.loss(x, x).mean() + sum(m.balance for m in mixtures(module))
+                loss = module.loss(x, x).mean() + auxiliary_loss(module, spec)
                 own = dict(module.named_parameters())
                 return (loss.detach(), *torch.autograd.grad(loss, [own[name] for name in names]))
 
@@ -50,6 +67,14 @@ def test_remote_and_local_transformers_have_equal_losses_and_gradients(scores: s
                 torch.testing.assert_close(ours, theirs, msg=name)
 
     trio.run(main)
+
+
+def test_the_auxiliary_loss_weights_the_losses_of_all_layers() -> None:
+    spec = MoeSpec(grid=(2, 2), hidden=8, router="compete", balance=0.5, compete_weight=0.25)
+    module = build_local(MODEL, spec, 1)
+    for mixture, (balance, competition) in zip(mixtures(module), [(1, 4), (2, 8)], strict=True):
+        mixture.balance, mixture.competition_loss = torch.tensor(balance), torch.tensor(competition)
+    assert auxiliary_loss(module, spec) == 0.5 * 3 + 0.25 * 12
 
 
 def test_an_expert_that_no_row_chose_has_a_gradient_of_zero() -> None:
