@@ -78,6 +78,7 @@ _COPIES: Final = 6
 """Vectors of an expert's size in memory: parameters, two of the optimizer, gradient, scratch, snapshot."""
 _LIST_BYTES: Final = 4 << 20
 """Of the files of a checkpoint that the run begins from."""
+_START_HINT: Final = "keep [model], [optimizer], moe.router and moe.scores of the source run"
 _COMPLETE: Final = (
     "nothing: all batches are trained; it hosts experts for the others, and "
     "`murmura export PATH` writes the model"
@@ -284,8 +285,8 @@ class MoeMode:
                     try:
                         joins = not resumed and await self._begin_from_start(learner, trunk)
                     except StartMisfitError as error:
-                        self._data_problem = f"start: {error}"
-                        log.error("does not train: %s", error)
+                        self._data_problem = f"start: {error}; {_START_HINT}"
+                        log.error("cannot train: %s", self._data_problem)
                         return
                 await self._wait_for_experts(peer)
                 self._models = await trunk.run_own(Models, learner, self._spec.averaging())
@@ -331,7 +332,7 @@ class MoeMode:
             )
         except DataError as error:
             self._data_problem = str(error)
-            log.error("does not train: %s", error)
+            log.error("cannot train: %s", error)
             await self._context.ended()
             text = None
         self._has_data = text is not None

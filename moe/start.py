@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any, cast
 
 from murmura.moe.disk import part_name
@@ -26,6 +26,11 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
             ("the checkpoint", "this run") if odd in found else ("this run", "the checkpoint")
         )
         raise StartMisfitError(f"{has} has {odd}, which {lacks} lacks: the grids or layers differ")
+    stored = _gate_of(tensor.name for tensor in found[TRUNK].manifest.tensors)
+    if stored != (wanted := _gate_of(needs[TRUNK])):
+        raise StartMisfitError(
+            f"the routers differ: the checkpoint needs {stored}, but this run has {wanted}"
+        )
     for part, specs in needs.items():
         check_whole(specs, [found[part]])
 
@@ -39,6 +44,15 @@ def part_specs(run: RunSpec) -> dict[str, dict[str, TensorSpec]]:
     uids = list(spec.uids(model.layers))
     expert = _specs(run, build_feed_forward(model, spec, uids[0], run.seed))
     return {TRUNK: trunk} | {part_name(uid): expert for uid in uids}
+
+
+def _gate_of(tensors: Iterable[str]) -> str:
+    """Return the settings that give a trunk these tensors. `top-k` and `compete` share their gates."""
+    names = {name.partition(".mlp.gate.")[2] for name in tensors}
+    if "embeddings" in names:
+        return 'moe.router = "x-moe"'
+    scores = "cosine" if "log_temperature" in names else "product"
+    return f'moe.router = "top-k" or "compete" with moe.scores = "{scores}"'
 
 
 def _specs(run: RunSpec, module: Any) -> dict[str, TensorSpec]:

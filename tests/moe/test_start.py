@@ -48,8 +48,8 @@ def test_a_whole_checkpoint_has_a_trunk_and_every_expert(whole: list[Checkpoint]
     ("table", "says"),
     [
         ({"hidden": 16}, r"down.weight' is float32 of shape \[8, 8\]"),
-        ({"grid": (2, 3)}, "this run has expert/ffn0.0.2, which the checkpoint has not"),
-        ({"grid": (2, 1)}, "checkpoint has expert/ffn0.0.1, which this run has not"),
+        ({"grid": (2, 3)}, "this run has expert/ffn0.0.2, which the checkpoint lacks"),
+        ({"grid": (2, 1)}, "checkpoint has expert/ffn0.0.1, which this run lacks"),
     ],
 )
 def test_another_grid_or_width_does_not_fit(
@@ -57,6 +57,21 @@ def test_another_grid_or_width_does_not_fit(
 ) -> None:
     with pytest.raises(StartMisfitError, match=says):
         check_start(other(**table), whole)
+
+
+@pytest.mark.parametrize(
+    ("table", "has"),
+    [({"router": "x-moe"}, 'moe.router = "x-moe"'), ({"scores": "cosine"}, '.*scores = "cosine"')],
+)
+def test_another_gate_is_refused_with_the_settings_of_both(
+    whole: list[Checkpoint], table: dict[str, object], has: str
+) -> None:
+    with pytest.raises(StartMisfitError, match=f'needs .*"product", but this run has {has}'):
+        check_start(other(**table), whole)
+
+
+def test_compete_has_the_tensors_of_the_default_router() -> None:
+    assert part_specs(other(router="compete")) == part_specs(SPEC_OF_RUN)
 
 
 def test_without_one_expert_it_is_not_whole(whole: list[Checkpoint], tmp_path: Path) -> None:
