@@ -28,6 +28,7 @@ from murmura.moe.script import (
 )
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.script.join import Swarm
+from murmura.protocols.moe.settings import COMPETE_CHALLENGERS, COMPETE_SHARE, Router, Scores
 from murmura.protocols.moe.uid import Grid
 from murmura.protocols.run import RunSpec, ScriptExpertsSpec
 
@@ -114,7 +115,11 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
       k_min: Minimum number of experts that must respond.
       route: `"token"` routes each row separately. `"sample"` routes each sample once, by the mean
         over its middle dimensions.
-      scores: The gate's scoring function, `"product"` or `"cosine"`.
+      router: `"top-k"`, `"x-moe"` or `"compete"`. With `"compete"`, also add
+        `layer.competition_loss` to your loss, with a weight such as 0.01.
+      scores: The gate's scoring function, `"product"` or `"cosine"`. `"x-moe"` ignores it.
+      compete_share: Fraction of each training batch for which experts compete.
+      compete_challengers: Number of random experts that compete with the gate's `k` choices.
       noise: Standard deviation of the noise added to gate scores during training.
       generator: Random number generator for the gate.
       wait_for: Number of experts to wait for before the first batch. The layer starts with the
@@ -133,7 +138,10 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
         k: int = 4,
         k_min: int = 1,
         route: Literal["token", "sample"] = "token",
-        scores: Literal["product", "cosine"] = "product",
+        router: Router = "top-k",
+        scores: Scores = "product",
+        compete_share: float = COMPETE_SHARE,
+        compete_challengers: int = COMPETE_CHALLENGERS,
         noise: float = 0.0,
         generator: torch.Generator | None = None,
         wait_for: int = 1,
@@ -154,6 +162,7 @@ class RemoteMixtureOfExperts(moe_layer.RemoteMixtureOfExperts):
         super().__init__(
             network, grid, run.model.width,
             k=k, k_min=k_min, route=route, scores=scores, noise=noise, generator=generator,
+            router=router, compete_share=compete_share, compete_challengers=compete_challengers,
         )  # fmt: skip
 
 

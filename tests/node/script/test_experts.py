@@ -10,6 +10,8 @@ import torch
 from torch import nn
 
 import murmura
+from murmura.moe.competition import Competition
+from murmura.moe.gate import XMoeGate
 from murmura.moe.script import experts_run, flat_optimizer, uid_of
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
@@ -77,5 +79,10 @@ def test_server_and_layer_in_one_script_and_what_they_refuse(swarm: murmura.Swar
     assert x.grad is not None
     assert server.steps == {"ffn.0.1": 1}
     assert not torch.equal(expert.weight, before)
+    assert isinstance(murmura.RemoteMixtureOfExperts(swarm, "ffn", router="x-moe").gate, XMoeGate)
+    competing = murmura.RemoteMixtureOfExperts(
+        swarm, "ffn", router="compete", compete_share=0.5, compete_challengers=3
+    )
+    assert competing.competition == Competition(share=0.5, challengers=3)
     with pytest.raises(murmura.NodeError, match="a server already"):
         murmura.Server(swarm, {"ffn.1.1": nn.Linear(4, 4)}, optimizer=ADAM)
