@@ -46,4 +46,4 @@ class Bridge:
                 return await fn(*args)
             finally:
                 self._scopes.discard(scope)
-        raise BridgeClosedError("closed while waiting for answers")
+        raise BridgeClosedError("the connection to the experts was closed during a call")

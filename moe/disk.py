@@ -202,7 +202,7 @@ class ExpertDisk:
             raise FileRefusedError("its metadata is not a host's signed statement") from error
         of = (offer.uid, offer.age, offer.root)
         if of != (str(uid), manifest.order, snapshot.manifest.root):
-            raise FileRefusedError("its host has signed for another state")
+            raise FileRefusedError("its host's signature is for a different state")
         if not self._context.verify(offer.host, signed_bytes(self._run, offer), offer.signature):
             raise FileRefusedError("its host's signature is invalid")
         return Held(offer, snapshot)
@@ -213,7 +213,7 @@ class ExpertDisk:
             body = read_sealed(self._path, self._run)
             lines = decode(_HostsFile, body).experts if body is not None else ()
         except (FileRefusedError, SchemaError) as error:
-            log.error("known hosts not used: path=%s reason=%s", self._path, error)
+            log.error("ignoring the list of known hosts: path=%s reason=%s", self._path, error)
             return {}
         found = {ExpertUID.from_text(line.uid): line.hosts for line in lines}
         return {uid: hosts for uid, hosts in found.items() if uid in self._known}
@@ -244,7 +244,7 @@ class ExpertDisk:
         try:
             await trio.to_thread.run_sync(self._write, _HostsFile(lines))
         except OSError as error:
-            log.error("known hosts not written: %s", error.strerror)
+            log.error("cannot write the list of known hosts: %s", error.strerror)
 
     def _write(self, hosts: _HostsFile) -> None:
         """In a thread. Raises OSError."""

@@ -159,7 +159,7 @@ class RemoteExperts:
     def _finite(self, tensor: Tensor, answered: Answered) -> bool:
         if bool(torch.isfinite(tensor).all()):
             return True
-        self.wrong(answered, "an answer with values that are not finite")
+        self.wrong(answered, "an expert's response has non-finite values")
         return False
 
     # --- in the event loop ---
@@ -294,7 +294,7 @@ class RemoteExperts:
                 said = decode_message_untrusted(answer.message)
                 rows = answer_rows_untrusted(answer.tensors, tensors[0], row)
                 if not isinstance(said, Output | Stepped):
-                    raise RemoteProtocolError("an expert answers with Output or Stepped")
+                    raise RemoteProtocolError("an expert's response must be Output or Stepped")
         except CallError as error:
             why: Absent = "elsewhere" if error.code in ELSEWHERE else "busy"
             self._absent(peer, uid, why, error)
@@ -309,7 +309,7 @@ class RemoteExperts:
         return said, rows
 
     def _absent(self, peer: PeerID, uid: ExpertUID, why: Absent, error: Exception) -> None:
-        log.debug("no answer: expert=%s peer=%s why=%s reason=%s", uid, peer, why, error)
+        log.debug("expert call failed: expert=%s peer=%s why=%s reason=%s", uid, peer, why, error)
         self.absent += 1
         if not (isinstance(error, CallError) and error.code == "diverged"):  # that was the question
             self.on_absent(uid, peer)

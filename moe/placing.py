@@ -374,7 +374,7 @@ class ExpertPlacing:
         try:
             state = await self._initial(uid)
         except StartMisfitError as error:
-            log.error("expert not initialized: expert=%s reason=%s", uid, error)
+            log.error("cannot initialize an expert: expert=%s reason=%s", uid, error)
             self._driver.feed(HostFailed(trio.current_time(), uid))
             return
         await self._host(uid, generation, state)
@@ -404,7 +404,7 @@ class ExpertPlacing:
         try:
             state = await self._state_of(uid, offer, donors)
         except (FetchError, RemoteProtocolError) as error:
-            log.warning("expert not adopted: expert=%s reason=%s", uid, error)
+            log.warning("cannot adopt an expert: expert=%s reason=%s", uid, error)
             self._driver.feed(HostFailed(trio.current_time(), uid))
             self._answer_hand_over(uid, generation=0)
             return
@@ -417,7 +417,7 @@ class ExpertPlacing:
         kept = await self.snapshots.tensors(uid, offer.root, self.expected)
         if kept is not None:
             return kept
-        problem: Exception = FetchError("there is no donor")
+        problem: Exception = FetchError("no peer has a snapshot")
         for donor in donors:
             if donor != self._context.me:
                 try:
@@ -457,7 +457,7 @@ class ExpertPlacing:
             if isinstance(answer, Kept) and answer.kept:
                 count += 1
                 continue
-            log.debug("snapshot not kept: expert=%s peer=%s", uid, keeper)
+            log.debug("backup not stored: expert=%s peer=%s", uid, keeper)
             if answer == "draining":
                 leaving.append(keeper)
         self._driver.feed(SnapshotKept(trio.current_time(), uid, count, tuple(leaving)))
@@ -534,7 +534,7 @@ class ExpertPlacing:
             with self._caller.guard.blaming(peer):
                 return decode_message_untrusted(answer.message)
         except CallError as error:
-            log.debug("refused: peer=%s code=%s", peer, error.code)
+            log.debug("request refused: peer=%s code=%s", peer, error.code)
             return error.code
         except CALL_FAILURES:
             if not isinstance(message, Probe):
@@ -572,9 +572,9 @@ class ExpertPlacing:
         """Check what a host says of its own expert. Raises Refusal, RemoteProtocolError."""
         uid = uid_untrusted(offer.uid)
         if uid not in self._known:
-            raise RemoteProtocolError("that expert is not one of this run's")
+            raise RemoteProtocolError("that expert is not part of this run")
         if offer.host != peer or not self.snapshots.is_signed(offer):
-            raise RemoteProtocolError("an expert is offered by its host, with its signature")
+            raise RemoteProtocolError("an expert must be offered and signed by its host")
         return uid
 
     async def _keep(self, peer: PeerID, offer: SnapshotOffer) -> bool:
@@ -593,7 +593,7 @@ class ExpertPlacing:
         try:
             state = await self.fetched(uid, offer, [peer])
         except (FetchError, RemoteProtocolError) as error:
-            log.info("snapshot not fetched: expert=%s reason=%s", uid, error)
+            log.info("cannot fetch a snapshot: expert=%s reason=%s", uid, error)
             return False
         before = self.snapshots.held(uid)
         kept = await self.snapshots.keep(uid, offer, state.tensors, lambda: self._hosts(uid))

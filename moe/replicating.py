@@ -258,11 +258,11 @@ class ReplicaPlacing:
         expert = self._peer.server.experts.get(uid)
         ours = expert is not None and not expert.replica and expert.epoch == generation
         if expert is None or not ours or not self.core.is_replica(uid, generation, incoming.peer):
-            raise Refusal("not-here", "this node has no such replica of an expert of its own")
+            raise Refusal("not-here", "this node's experts have no such replica")
         if expert.frozen:
             raise Refusal("draining", "this expert is being handed over", 1.0)
         if not self.core.admits(uid, incoming.peer, trio.current_time()):
-            raise Refusal("busy", "averaged a moment ago", self.core.average_s)
+            raise Refusal("busy", "too soon after the previous average", self.core.average_s)
         theirs = _flat_untrusted(incoming.tensors, expert)
         try:
             mean = await self._compute.run_own(
@@ -282,7 +282,7 @@ class ReplicaPlacing:
         share = min(0.5, rows / (rows + own_rows)) if rows else 0.0
         flat = expert.hosted.flat.detach()
         if not torch.linalg.vector_norm(theirs) <= NORM_FACTOR * torch.linalg.vector_norm(flat):
-            raise RemoteProtocolError("a replica's parameters are not finite, or far too large")
+            raise RemoteProtocolError("a replica's parameters are non-finite or too large")
         return (
             expert.hosted.blend(theirs, share=share).cpu() if share else flat.to("cpu", copy=True)
         )
@@ -309,7 +309,7 @@ class ReplicaPlacing:
         try:
             state = await self._copies.fetched(uid, offer, [offer.host])
         except (FetchError, RemoteProtocolError) as error:
-            log.info("no replica: expert=%s reason=%s", uid, error)
+            log.info("cannot become a replica: expert=%s reason=%s", uid, error)
         else:
             build = self._copies.build
             expert = await self._compute.run_own(build, uid, offer.epoch, state.tensors)
@@ -317,7 +317,7 @@ class ReplicaPlacing:
                 expert.replica = True
                 self._rows[uid, offer.epoch, offer.host] = 0
                 self._peer.server.put(expert)
-                log.info("replica: expert=%s host=%s", uid, offer.host)
+                log.info("replica started: expert=%s host=%s", uid, offer.host)
                 done = True
         self.feed(Replicated(trio.current_time(), uid, done))
         self._answer_offer(uid, taken=done and uid in self._peer.server.experts)
@@ -327,11 +327,11 @@ class ReplicaPlacing:
         try:
             heard = await self._averaged(uid, generation, host)
         except CallError as error:
-            log.debug("not averaged: expert=%s peer=%s code=%s", uid, host, error.code)
+            log.debug("replica averaging failed: expert=%s peer=%s code=%s", uid, host, error.code)
             if error.code == "not-here":
                 self.feed(Released(host, uid, generation))
         except (*CALL_FAILURES, NonFiniteError) as error:
-            log.debug("not averaged: expert=%s peer=%s reason=%s", uid, host, error)
+            log.debug("replica averaging failed: expert=%s peer=%s reason=%s", uid, host, error)
         self.feed(AverageOver(trio.current_time(), uid, generation, heard))
 
     async def _averaged(self, uid: ExpertUID, generation: int, host: PeerID) -> bool:
@@ -349,7 +349,7 @@ class ReplicaPlacing:
         )
         with self._caller.guard.blaming(host):
             if not isinstance(decode_message_untrusted(answer.message), Averaged):
-                raise RemoteProtocolError("an averaging is answered with Averaged")
+                raise RemoteProtocolError("the response to an averaging request must be Averaged")
             mean = _flat_untrusted(answer.tensors, expert)
         # What it has learned meanwhile is kept.
         await self._compute.run_own(expert.hosted.move, mean - sent)
@@ -365,5 +365,7 @@ def _flat_untrusted(wires: Sequence[WireTensor], expert: Expert) -> Tensor:
     """Return an expert's parameters (n,) as a peer sent them. Raises RemoteProtocolError."""
     spec = TensorSpec(expert.dtype, (expert.hosted.flat.numel(),))
     if len(wires) != 1 or wires[0].spec != spec or wires[0].data.nbytes != spec.byte_count:
-        raise RemoteProtocolError(f"an expert's parameters are one vector of {spec.shape[0]}")
+        raise RemoteProtocolError(
+            f"an expert's parameters must be one vector of {spec.shape[0]} elements"
+        )
     return from_wire(wires[0])

@@ -96,7 +96,7 @@ def uid_of(run: RunSpec, text: str) -> ExpertUID:
     uid = ExpertUID.from_text(text)
     grid = grid_of(run, uid.layer)
     if uid not in grid:
-        raise ValueError(f"expert {text} is outside of the grid of {uid.layer}, {list(grid.sizes)}")
+        raise ValueError(f"expert {text} is outside the grid of {uid.layer}, {list(grid.sizes)}")
     return uid
 
 
@@ -180,7 +180,7 @@ class ScriptExperts:
     def peer(self) -> ExpertPeer:
         """Raises RuntimeError when the network has ended."""
         if self._peer is None:
-            raise RuntimeError(f"the network has ended: {self.reason or 'it starts again'}")
+            raise RuntimeError(f"the node has stopped: {self.reason or 'it is restarting'}")
         return self._peer
 
     def end(self, reason: str) -> None:
@@ -192,7 +192,7 @@ class ScriptExperts:
 
     def _wait_for_peer(self, wait_s: float) -> ExpertPeer:
         if not self._up.wait(wait_s):
-            raise RuntimeError(f"the run could not be entered within {wait_s:.0f} s")
+            raise RuntimeError(f"could not join the run within {wait_s:.0f} s")
         return self.peer
 
     def _in_loop(self, fn: Callable[[], Any]) -> Any:
@@ -337,4 +337,6 @@ class ScriptExpertsMode:
         return ()
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        raise ExportRefusedError("a script's experts are its own modules: it saves them itself")
+        raise ExportRefusedError(
+            "experts hosted by a script cannot be exported: save the modules in the script"
+        )

@@ -122,7 +122,7 @@ class SecondOpinion:
         silence.last_s = now_s
         silence.calls += 1
         if silence.calls >= _CALLS_MIN and now_s - silence.since_s >= _WITHHELD_S:
-            log.warning("expert withheld: expert=%s peer=%s", uid, host)
+            log.warning("host keeps failing to serve an expert: expert=%s peer=%s", uid, host)
             self._find_false(host)
             return
         self._silences[uid, host] = silence
@@ -169,7 +169,7 @@ class SecondOpinion:
         self.looks += 1
         strikes = self._strikes.pop(host, 0.0) + (1.0 if far else -_FORGIVEN)
         if far:
-            log.warning("answered wrongly: expert=%s peer=%s", uid, host)
+            log.warning("expert output failed a spot check: expert=%s peer=%s", uid, host)
         if strikes > _STRIKES - 1:
             self._find_false(host)
         elif strikes > 0:

@@ -185,18 +185,18 @@ class ExpertServer:
             case Forward():
                 expert = self._expert(uid_untrusted(message.uid), message.epoch)
                 if len(tensors) != 1:
-                    raise RemoteProtocolError("a forward call has one tensor")
+                    raise RemoteProtocolError("a forward call must have one tensor")
                 x = _rows_untrusted(tensors[0], expert.row, expert.dtype)
                 y, output = await self.forward(expert, x)
                 return Answer(encode_message(output), [to_wire(y)])
             case Backward():
                 expert = self._expert(uid_untrusted(message.uid), message.epoch)
                 if len(tensors) != 2:
-                    raise RemoteProtocolError("a backward call has two tensors")
+                    raise RemoteProtocolError("a backward call must have two tensors")
                 x = _rows_untrusted(tensors[0], expert.row, expert.dtype)
                 grad_y = _rows_untrusted(tensors[1], expert.out_row, expert.dtype)
                 if len(x) != len(grad_y):
-                    raise RemoteProtocolError("x and grad_y must have as many rows")
+                    raise RemoteProtocolError("x and grad_y must have the same number of rows")
                 grad_x, stepped = await self.backward(
                     expert, x, grad_y, generation=message.epoch, version=message.version
                 )
@@ -263,7 +263,7 @@ class ExpertServer:
         )
         if verdict != "taken":
             stats.stale_refused += 1
-            raise Refusal("overtaken", "the expert has stepped too often since that forward pass")
+            raise Refusal("overtaken", "the gradient is too stale")
         staleness = expert.hosted.version - version
         stats.staleness += _SMOOTHED * (staleness - stats.staleness)
         stats.staleness_max = max(stats.staleness_max, staleness)
@@ -399,7 +399,7 @@ def _whose_fault(item: _Item, error: NonFiniteError) -> Exception:
     sent = [item.x] if item.grad_y is None else [item.x, item.grad_y]
     if all(bool(torch.isfinite(tensor).all()) for tensor in sent):
         return error
-    return RemoteProtocolError("the rows have values that are not finite")
+    return RemoteProtocolError("the rows have non-finite values")
 
 
 def _joined(tensors: Sequence[Tensor]) -> Tensor:
@@ -428,5 +428,7 @@ def answer_rows_untrusted(
     """
     dtype = spec_of(like).dtype
     if len(wires) != 1 or wires[0].spec != TensorSpec(dtype, (len(like), *row)):
-        raise RemoteProtocolError("an expert answers with one tensor of as many rows")
+        raise RemoteProtocolError(
+            "an expert's response must be one tensor with as many rows as the request"
+        )
     return from_wire(wires[0])

@@ -24,7 +24,7 @@ def build_exported(about: Mapping[str, Any], tensors: Mapping[str, Tensor]) -> n
         model = decode(ByteTransformerSpec, about["model"], "model")
         spec = decode(MoeSpec, about["moe"], "moe")
     except (KeyError, SchemaError) as error:
-        raise ExportError(f"this is no model of a moe run: {error}") from error
+        raise ExportError(f"this is not a model from a moe run: {error}") from error
     module = build_local(model, spec, seed=0)
     check_parameters(module, tensors)
     module.load_state_dict(dict(tensors), strict=True)

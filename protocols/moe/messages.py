@@ -237,10 +237,10 @@ def encode_message(message: Message) -> dict[str, Any]:
 def decode_message_untrusted(data: Any) -> Message:
     """Check and build one message. Raises RemoteProtocolError only."""
     if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a message about experts is a map of tag and body")
+        raise RemoteProtocolError("an expert message must be a map with a tag and a body")
     shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
     if shape is None:
-        raise RemoteProtocolError("unknown message about experts")
+        raise RemoteProtocolError("unknown expert message")
     try:
         message: Message = decode(shape, data["body"])
     except SchemaError as error:
@@ -253,7 +253,7 @@ def uid_untrusted(text: str) -> ExpertUID:
     try:
         return ExpertUID.from_text(text)
     except ValueError as error:
-        raise RemoteProtocolError(f"not an expert: {error}") from error
+        raise RemoteProtocolError(f"invalid expert name: {error}") from error
 
 
 def signed_bytes(run: RunID, offer: SnapshotOffer) -> bytes:
@@ -309,9 +309,9 @@ def statement_untrusted(value: bytes) -> tuple[Stated, ...]:
     try:
         statement: _Statement = decode(_Statement, unpack_untrusted(value))
     except SchemaError as error:
-        raise RemoteProtocolError(f"not a statement about experts: {error.problem}") from error
+        raise RemoteProtocolError(f"invalid expert announcement: {error.problem}") from error
     if any(coordinate >= SIZE_MAX for coordinate, _ in statement.experts):
-        raise RemoteProtocolError("not a statement about experts: no grid is as large")
+        raise RemoteProtocolError("invalid expert announcement: no grid is this large")
     named: dict[int, list[PeerID]] = {}
     for coordinate, peer in zip(statement.of, statement.replicas, strict=False):
         peers = named.setdefault(coordinate, [])

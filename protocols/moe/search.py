@@ -55,7 +55,9 @@ class BeamSearch:
         self, grid: Grid, scores: Sequence[Sequence[float]], *, beam: int, until_s: float
     ) -> None:
         if [len(row) for row in scores] != list(grid.sizes):
-            raise ValueError(f"scores of {[len(row) for row in scores]} for a grid of {grid.sizes}")
+            raise ValueError(
+                f"score sizes {[len(row) for row in scores]} do not match the grid {grid.sizes}"
+            )
         self._grid = grid
         self._scores = scores
         self._beam = beam

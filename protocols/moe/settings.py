@@ -107,9 +107,9 @@ class MoeSpec:
 
     def __post_init__(self) -> None:
         if self.k > math.prod(self.grid):
-            raise SchemaError("k", f"a grid of {math.prod(self.grid)} has no {self.k} experts")
+            raise SchemaError("k", f"must be at most the grid's size ({math.prod(self.grid)})")
         if self.k_min > self.k:
-            raise SchemaError("k_min", f"must not be above k ({self.k})")
+            raise SchemaError("k_min", f"must be at most k ({self.k})")
 
     def check_run(self, run: RunSpec) -> None:
         """Refuse what this mode cannot train."""
@@ -121,7 +121,7 @@ class MoeSpec:
         if run.model.link is not None:
             raise SchemaError("model.link", "applies only to pipelines")
         if run.model.layers * math.prod(self.grid) > EXPERTS_MAX:
-            raise SchemaError("moe.grid", f"a run has at most {EXPERTS_MAX} experts in all layers")
+            raise SchemaError("moe.grid", f"a run can have at most {EXPERTS_MAX} experts in total")
 
     def grids(self, layers: int) -> tuple[Grid, ...]:
         """Return the grid of each layer of a model."""
@@ -154,7 +154,7 @@ def _check_script(run: RunSpec, model: ScriptExpertsSpec) -> None:
             "start", "the experts of this run are initialized by the scripts that host them"
         )
     if run.data.kind != "script":
-        raise SchemaError("data.kind", "scripts feed their experts themselves: kind is script")
+        raise SchemaError("data.kind", "must be script, because scripts supply the experts' data")
     for layer, sizes in model.layers.items():
         try:
             Grid(layer, sizes)

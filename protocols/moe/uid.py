@@ -32,18 +32,20 @@ class ExpertUID:
 
     def __post_init__(self) -> None:
         if not _LAYER.fullmatch(self.layer):
-            raise ValueError("a layer's name is a letter and up to 31 letters, digits, _ or -")
+            raise ValueError(
+                "a layer's name must be a letter followed by up to 31 letters, digits, _ or -"
+            )
         if not 1 <= len(self.place) <= DIMENSIONS_MAX:
-            raise ValueError(f"an expert has 1 to {DIMENSIONS_MAX} coordinates")
+            raise ValueError(f"an expert must have 1 to {DIMENSIONS_MAX} coordinates")
         if not all(0 <= coordinate < SIZE_MAX for coordinate in self.place):
-            raise ValueError(f"a coordinate is 0 to {SIZE_MAX - 1}")
+            raise ValueError(f"a coordinate must be between 0 and {SIZE_MAX - 1}")
 
     @classmethod
     def from_text(cls, text: str) -> ExpertUID:
         """Parse `layer.u1.u2`. Raises ValueError."""
         match = _UID.fullmatch(text)
         if match is None:
-            raise ValueError("an expert is named like ffn.3.17")
+            raise ValueError("an expert's name must have the form ffn.3.17")
         return cls(match[1], tuple(int(part) for part in match[2][1:].split(".")))
 
     def __str__(self) -> str:
