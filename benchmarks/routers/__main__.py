@@ -1,4 +1,4 @@
-"""Train a byte-level mixture of experts with each router. Takes about 8 CPU minutes.
+"""Train a byte-level mixture of experts with each router. Takes about 7 CPU minutes.
 
 Every router tries the same learning rates on a tuning seed, then trains with its best one on three
 other seeds. All other settings are the defaults. There is one trainer, and no latency or failure.
