@@ -165,6 +165,8 @@ class ModeInfo:
     stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"
     """How members' work relates to the run's steps, which bounds their contributions."""
     scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
+    best_method: Callable[[RunSpec, int, Machine], tuple[str, Scaling]] | None = None
+    """Like `scaling`, for the built-in method that suits these machines best, with its name."""
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
     """With how many nodes training begins."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from murmura.node.modes import info_of
 from murmura.node.run.new import FLOPS_PER_CORE
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
-from murmura.swarm.collective.load import best_method
 from murmura.swarm.mode_info import Machine
 from murmura.swarm.models import footprint
 from murmura.swarm.whole_model.forecast import trained_numbers
@@ -25,6 +25,8 @@ def method_key(
     say: Callable[[str], None],
 ) -> str:
     """Return the line for the `[collective]` table; empty for the default method."""
+    best_method = info_of(run.mode).best_method
+    assert best_method is not None
     assert isinstance(run.model, footprint.Transformer)
     parameters = footprint.parameters_of(run.model, footprint.whole(run.model))
     flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))

@@ -19,7 +19,6 @@ from murmura.node.run.plan import (
     with_scaling,
 )
 from murmura.protocols.run import RunSpec
-from murmura.swarm.collective.load import best_method
 from murmura.swarm.mode_info import Scaling
 
 
@@ -78,6 +77,8 @@ def plans(
         with_scaling(p, curve[-1], alone=alone) if p.mode == run.mode else p for p in planned
     ]
     result = Planned(alone, tuple(planned), tuple(impossible), curve, useful_nodes(curve))
+    if (best_method := info_of(run.mode).best_method) is None:
+        return result
     method, row = best_method(run, nodes, machine)
     is_better = row.speedup > curve[-1].speedup
     return replace(result, better_method=method, better_method_scaling=row) if is_better else result

@@ -40,24 +40,27 @@ def clipped_mean(
     if min(weights) <= 0:
         vectors = [vector for vector, weight in zip(vectors, weights, strict=True) if weight > 0]
         weights = [weight for weight in weights if weight > 0]
+    rows = torch.stack(list(vectors))
+    if bounded:
+        plain = np.divide(weights, sum(weights))
+        if _are_close((rows @ rows.T).double().numpy(), plain):
+            torch.mv(rows.T, torch.from_numpy(plain).float(), out=out)
+            return
     whole = torch.tensor(weights, dtype=torch.float64)
     shares = whole.clamp(max=float(_upper_median(whole)))
     # About one of the vectors, of a usual size: what they have in common would cost the digits in which they differ.
     sizes = torch.stack([torch.linalg.vector_norm(vector) for vector in vectors])
     about = vectors[int(sizes.argsort()[len(vectors) // 2])]
-    rows = torch.stack(list(vectors)).sub_(about)
+    rows.sub_(about)
     products = (rows @ rows.T).to(torch.float64)
     norms = products.diagonal().clamp(min=0).sqrt()
     if not bool(
         (norms <= _FAR * _upper_median(norms)).all()
     ):  # true of what is too large to be squared
         products = _shortened(rows)
-    if not bounded:
-        coefficients = _centre(products, shares)
-    elif _are_close(products.numpy(), (whole / whole.sum()).numpy()):
-        coefficients = whole / whole.sum()
-    else:
-        coefficients = _reweighted(_centre(products, shares), shares, whole)
+    coefficients = _centre(products, shares)
+    if bounded:
+        coefficients = _reweighted(coefficients, shares, whole)
     torch.mv(rows.T, coefficients.to(torch.float32), out=out)
     out.add_(about)
 
@@ -93,6 +96,8 @@ def _centre(products: Tensor, shares: Tensor) -> Tensor:
 
 def _are_close(products: NDArray[np.float64], shares: NDArray[np.float64]) -> bool:
     """Tell whether all vectors are within tau of their mean: the usual case, which needs no iteration."""
+    if not np.isfinite(products).all():
+        return False
     squares, within = products.diagonal(), products @ shares
     reach = np.sort(squares[:, None] + squares - 2 * products)[:, len(shares) // 2]
     return bool((squares - 2 * within + shares @ within).max() <= reach.min())

@@ -54,7 +54,7 @@ class Inputs:
             for vector, size, limit in zip(vectors, sizes, self._limits(sizes), strict=True)
         ]
         if self._sketcher is not None:
-            self.sketches += self._sketcher(start, torch.stack(bounded))
+            self._sketcher.add(start, bounded, self.sketches)
         return bounded
 
     def keep(self, span: slice, codec: Codec, chunks: Sequence[Sequence[WireTensor]]) -> None:

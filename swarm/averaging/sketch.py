@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Sequence
 from typing import Final
 
+import numpy as np
 import torch
-import torch.nn.functional as F
+from numpy.typing import NDArray
 from torch import Tensor
 
 BUCKETS: Final = 2039
@@ -21,17 +23,26 @@ class Sketcher:
         self._seed = seed
 
     @functools.cached_property
-    def _weights(self) -> Tensor:
+    def _weights(self) -> NDArray[np.float32]:
         """Of unit variance. With magnitudes of exactly 1, two huge values could cancel."""
         drawn = torch.rand(_PERIOD, generator=torch.Generator().manual_seed(self._seed)) - 0.5
-        return drawn / 2 + 0.872 * drawn.sign()
+        return (drawn / 2 + 0.872 * drawn.sign()).numpy()
 
-    def __call__(self, start: int, rows: Tensor) -> Tensor:
-        """Sketch a range of k vectors, (k, m) to (k, BUCKETS). Sketches of ranges add up."""
-        offset, length = start % _PERIOD, rows.size(1)
+    def add(self, start: int, rows: Sequence[Tensor], out: Tensor) -> None:
+        """Add the sketches of a range of k vectors, (m,) each, to `out`, (k, BUCKETS)."""
+        offset, length = start % _PERIOD, len(rows[0])
         if offset + length > _PERIOD:
             head = _PERIOD - offset
-            return self(start, rows[:, :head]) + self(start + head, rows[:, head:])
-        weighted = rows * self._weights[offset : offset + length]
-        padded = F.pad(weighted, (start % BUCKETS, -(start + length) % BUCKETS))
-        return padded.view(len(rows), -1, BUCKETS).sum(1)
+            self.add(start, [row[:head] for row in rows], out)
+            self.add(start + head, [row[head:] for row in rows], out)
+            return
+        # With short rounds the time goes into dispatching operations, which numpy does faster.
+        weights, first = self._weights[offset : offset + length], start % BUCKETS
+        head = min(length, -start % BUCKETS)
+        tail = length - (length - head) % BUCKETS
+        whole = weights[head:tail].reshape(-1, BUCKETS)
+        with np.errstate(all="ignore"):
+            for row, sums in zip(map(Tensor.numpy, rows), out.numpy(), strict=True):
+                sums[first : first + head] += row[:head] * weights[:head]
+                sums += np.einsum("ij,ij->j", row[head:tail].reshape(-1, BUCKETS), whole)
+                sums[: length - tail] += row[tail:] * weights[tail:]

@@ -70,7 +70,7 @@ class Examination:
         track: Track | None,
     ) -> None:
         self._me, self._fragment, self._update = me, fragment, update
-        self._scale, self._claim_of = scale, claim_of
+        self._scale, self._claim_of = scale, functools.cache(claim_of)
         self._ignored, self._distrusted, self._track = trust.ignored, trust.distrusted, track
         self._tracked, self._familiar = map(trust.known_for, (TRACKED_ROUNDS, FAMILIAR_ROUNDS))
         self._with_faults = {peer for peer, record in trust.records.items() if record.faults >= 1}
@@ -165,8 +165,9 @@ class Examination:
         pairs = torch.zeros(len(work), 2, BUCKETS)
         for pair, shard in zip(pairs, averaged.shards, strict=True):
             for span, values in _chunks(averaged.vector, shard):
-                pair.add_(track.sketcher(span.start, torch.stack([values, self._update[span]])))
-                spool.release(self._update[span])
+                ours = self._update[span]
+                track.sketcher.add(span.start, (values, ours), pair)
+                spool.release(ours)
         group, likeness = (
             averaged.group,
             min(work[own] / max(work), statistics.median_high(filter(None, work)) / work[own]),

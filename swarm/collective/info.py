@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.load import load, scaling
+from murmura.swarm.collective.load import best_method, load, scaling
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
@@ -55,6 +55,7 @@ INFO: Final = ModeInfo(
     load=load,
     shares_work=lambda run: bool(run.settings(CollectiveSpec).recipe),
     scaling=scaling,
+    best_method=best_method,
     nodes_to_start=lambda run: run.settings(CollectiveSpec).peers_to_start,
     history_files=("signed*",),
     checkpoint_parts=lambda run: (OUTER,),

@@ -1,12 +1,14 @@
 """What a shard's owner does about claims and inputs."""
 
+import itertools
+
 import pytest
 import torch
 
 from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.averaging.inputs import Inputs, size_of
 from murmura.swarm.averaging.parts import part_spans
-from murmura.swarm.averaging.sketch import Sketcher
+from murmura.swarm.averaging.sketch import BUCKETS, Sketcher
 
 
 def rows(count, length):
@@ -37,8 +39,10 @@ def test_only_an_oversized_input_is_changed():
 
 
 def test_sketches_add_up_and_keep_inner_products():
-    sketch, vectors = Sketcher(1), rows(2, 600_000) + 1
-    whole = sketch(0, vectors)
-    parts = sketch(0, vectors[:, :12_345]) + sketch(12_345, vectors[:, 12_345:])
+    sketcher, vectors = Sketcher(1), rows(2, 600_000) + 1
+    whole, parts = torch.zeros(2, 2, BUCKETS)
+    sketcher.add(0, list(vectors), whole)
+    for start, end in itertools.pairwise([0, 12_345, 12_350, 12_350, 7 * BUCKETS, 600_000]):
+        sketcher.add(start, list(vectors[:, start:end]), parts)
     torch.testing.assert_close(parts, whole, rtol=0, atol=1e-3)
     torch.testing.assert_close(whole @ whole.T, vectors @ vectors.T, rtol=0.1, atol=0)
