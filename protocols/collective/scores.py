@@ -17,6 +17,7 @@ SIZE_RATIO_MAX: Final = 8.0
 """Honest updates of equal work differ by a factor of 2 or less."""
 SMALL_CHANGE: Final = 0.1
 """No update is too large below this share of the parameters' size, whatever the learning rates."""
+_MEAN_RATIO_MAX: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +59,11 @@ class Scale:
         """Return the largest acceptable size of a shard of the mean, given our update's there."""
         usual = max(self.recent, self.own, own_size if work[own] else 0.0)
         return self.limit(usual * max(1.0, max(work) / max(1.0, work[own])))
+
+    def is_unusual(self, mean_size: float, work: Sequence[float], own: int) -> bool:
+        """Tell whether a mean is clearly larger than our update. Averaging makes honest ones smaller."""
+        allowance = max(1.0, statistics.median_high(work) / max(1.0, work[own]))
+        return mean_size > _MEAN_RATIO_MAX * allowance * (self.own or self.recent or math.inf)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +130,9 @@ _ALIGNED_RATIO: Final = 1.6
 _DEVIATIONS: Final = 6
 _SUPPORT_MIN: Final = 0.6
 _SUPPORT_MAX: Final = 4.0
+_OTHER_LENGTH_MAX: Final = 2.0
+_OPPOSED_MAX: Final = 0.1
+"""The share of a member's update that a shard may undo, if the data differs."""
 
 # The next two tests assume the same data everywhere. Each returns a score by member: above 1 is
 # a fault, and above `CLEAR` a reason to reject the mean.
@@ -189,6 +198,25 @@ def shard_scores(
             (1 - support / min(1.0, usual)) / tolerance, likeness * support / usual / _SUPPORT_MAX
         )
         for index, support in supports.items()
+    }
+
+
+def other_data_scores(shards: Mapping[int, Comparison]) -> dict[int, float]:
+    """Find shards that undo our update, or dwarf it, where most do not. This holds for any data.
+
+    The members' inner products with an honest shard average to its square. So it may oppose a
+    member with unusual data, but not most of them.
+    """
+    known = {index: item for index, item in shards.items() if item.own_square}
+    if len(known) < 3:
+        return {}
+    along = {i: c.product / c.own_square for i, c in known.items()}
+    lengths = {i: math.sqrt(c.square / c.own_square) for i, c in known.items()}
+    longest = _OTHER_LENGTH_MAX * max(1.0, statistics.median_low(lengths.values()))
+    is_supported = statistics.median_high(along.values()) > 0
+    return {
+        index: max(lengths[index] / longest, is_supported * -along[index] / _OPPOSED_MAX)
+        for index in known
     }
 
 

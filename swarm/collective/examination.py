@@ -80,6 +80,8 @@ class Examination:
         """Why this peer rejects the mean; empty if it accepts it."""
         self.is_suspect = False
         """The mean has clearly faulty work in it, even if it does no measurable harm."""
+        self._is_unusual = False
+        """A few samples are not enough to test this mean."""
 
     def inputs(self, members: Sequence[Member]) -> Inputs:
         """Return the bounds on our shard in an exchange among these members."""
@@ -95,6 +97,9 @@ class Examination:
     def measure(self, averaged: Averaged) -> None:
         """Compare the updates and the shards of the mean with our own update."""
         group, members = averaged.group, averaged.members
+        self._is_unusual = not self._with_faults.isdisjoint(group)
+        # Giving its update no weight is not enough: it has also summed a shard.
+        self.is_suspect = not (self._track or self._distrusted.isdisjoint(group))
         if self._me not in group:
             work = self._work((*members, Member(self._me, 1.0, 0.0)))
             self._bound_shards(averaged, work, len(group))
@@ -103,13 +108,22 @@ class Examination:
         self._bound_shards(averaged, work, own)
         if averaged.inputs is not None:
             self._bound_updates(group, averaged.inputs, work, own)
-        if self._track and len(group) > 2 and work[own] and not self.objection:
-            self._compare_shards(averaged, self._track, work, own)
-            if averaged.inputs is not None:
-                self._compare_updates(members, averaged.inputs, self._track, own)
+        if len(group) < 3 or not work[own] or self.objection:
+            return
+        if self._track is None:
+            self._compare_shards_of_other_data(averaged)
+            return
+        self._compare_shards(averaged, self._track, work, own)
+        if averaged.inputs is not None:
+            self._compare_updates(members, averaged.inputs, self._track, own)
 
     def test(self, averaged: Averaged, scorer: Scorer, rows: int) -> None:
-        harm = scorer.test(self._fragment, averaged.vector, self._update, rows)
+        if not self._is_unusual and scorer.passes_probe(self._fragment, averaged.vector, rows):
+            return
+        # In a pair, one objection is final. Otherwise those whom other data harms are outvoted.
+        harm = scorer.test(
+            self._fragment, averaged.vector, self._update, strict=len(averaged.group) > 2
+        )
         if harm.own:
             self.faults[self._me] = Fault("its update raises the loss", FAULTS_MAX)
         if harm.mean:
@@ -139,8 +153,11 @@ class Examination:
         ]
 
     def _bound_shards(self, averaged: Averaged, work: Sequence[float], own: int) -> None:
-        for index, shard in enumerate(averaged.shards):
-            size = _size(averaged.vector, shard)
+        sizes = [_size(averaged.vector, shard) for shard in averaged.shards]
+        lengths = [shard.stop - shard.start for shard in averaged.shards]
+        whole = math.sqrt(statistics.fmean([size * size for size in sizes], lengths))
+        self._is_unusual |= self._scale.is_unusual(whole, work, own)
+        for index, (shard, size) in enumerate(zip(averaged.shards, sizes, strict=True)):
             if size <= self._scale.shard_limit(0.0, work, own):
                 continue
             score = size / self._scale.shard_limit(_size(self._update, shard), work, own)
@@ -183,6 +200,17 @@ class Examination:
             pulls = (averaged.inputs.sketches @ pairs[own, 0]).tolist()
             sources = scores.dominant({i: pull for i, pull in enumerate(pulls) if work[i]})
             self._record(group, dict.fromkeys(sources, scores.CLEAR), _BIASED)
+
+    def _compare_shards_of_other_data(self, averaged: Averaged) -> None:
+        shards = {}
+        for index, shard in enumerate(averaged.shards):
+            products = torch.zeros(3, dtype=torch.float64)
+            for span, values in _chunks(averaged.vector, shard):
+                ours = self._update[span]
+                products += torch.stack([values @ values, ours @ ours, values @ ours])
+                spool.release(ours)
+            shards[index] = scores.Comparison(*products.tolist())
+        self._record(averaged.group, scores.other_data_scores(shards), _MISMATCHED)
 
     def _compare_updates(
         self, members: Sequence[Member], inputs: Inputs, track: Track, own: int

@@ -14,7 +14,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.collective.scores import OTHER_DATA, Margin
+from murmura.protocols.collective.scores import OTHER_DATA, SAME_DATA, Margin
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.holder import Holder
 from murmura.swarm.hosting import spool
@@ -43,26 +43,35 @@ class Scorer:
         self._probe_loss = math.inf
         """The lowest on the probe so far."""
 
-    def test(self, fragment: int, mean: Vector, own: Tensor, rows: int) -> Harm:
-        """Test a mean on a few rows, and confirm a rise in loss on a whole new batch."""
+    def passes_probe(self, fragment: int, mean: Vector, rows: int) -> bool:
+        """Test a mean on a few rows. A failure may be noise, which `test` decides."""
         if self._probe is None or self._probe_rounds >= _PROBE_ROUNDS:
             batch = self._new_batch()
             self._probe, self._probe_rounds = replace(batch, x=batch.x[:rows], y=batch.y[:rows]), 0
             self._probe_loss = self._loss(self._holder.outer.parameters, self._probe)
         self._probe_rounds += 1
         loss = self._loss(self._stepped(fragment, mean), self._probe)
-        if not self._margin.is_exceeded(self._probe_loss, loss):
-            self._probe_loss = min(self._probe_loss, loss)
-            return Harm()
+        if self._margin.is_exceeded(self._probe_loss, loss):
+            return False
+        self._probe_loss = min(self._probe_loss, loss)
+        return True
+
+    def test(self, fragment: int, mean: Vector, own: Tensor, *, strict: bool) -> Harm:
+        """Test a mean on a whole new batch.
+
+        Args:
+          strict: allow only a small rise, whatever the data. Many large ones would ruin the model.
+        """
+        margin = SAME_DATA if strict else self._margin
         self._probe, batch = None, self._new_batch()
         before = self._loss(self._holder.outer.parameters, batch)
         after = self._loss(self._stepped(fragment, mean), batch)
-        if not self._margin.is_exceeded(before, after):
+        if not margin.is_exceeded(before, after):
             return Harm()
         # A loss spike that our own training shows as well is nobody's fault.
         alone = self._loss(self._stepped(fragment, own), batch)
         is_ours = OTHER_DATA.is_exceeded(before, alone) and alone >= after
-        return Harm(mean=is_ours or not after <= alone + self._margin.nats, own=is_ours)
+        return Harm(mean=is_ours or not after <= alone + margin.nats, own=is_ours)
 
     def rises(
         self, fragment: int, updates: Iterable[Iterable[tuple[slice, Tensor]]]

@@ -81,6 +81,37 @@ def test_a_plain_mean_is_protected_too(name, honest):
     assert named == attackers
 
 
+@pytest.mark.parametrize("name", ["sums", "claims"])
+@pytest.mark.parametrize("seed", [0, 2, 3])
+def test_an_attacker_that_returns_when_updates_are_small_does_no_harm(name, seed):
+    """Its shard is then within the size limits, and each round's damage within the loss margin."""
+    nodes, attackers, named = attacked(replace(EARLIER, seed=seed), GROSS[name], honest=3)
+    assert_one_model(nodes, below=0.6)
+    assert named == attackers
+
+
+def test_flipped_sums_are_found_although_the_data_differs():
+    data = DigitsSpec(kind="digits", partition="dirichlet", partitions=4)
+    nodes, attackers, named = attacked(replace(EARLIER, data=data), ATTACKS["flipped_sums"])
+    assert_one_model(nodes, below=0.6)
+    assert named == attackers
+
+
+@pytest.mark.slow
+def test_members_with_very_different_labels_are_not_named():
+    data = DigitsSpec(kind="digits", partition="dirichlet", alpha=0.1, partitions=4)
+    run = replace(
+        EARLIER,
+        data=data,
+        model=replace(EARLIER.model, width=64),
+        training=replace(EARLIER.training, steps=300),
+        optimizer=replace(EARLIER.optimizer, lr=3e-3),
+    )
+    nodes, _, named = attacked(run, Attack(), honest=4, malicious=0)
+    assert not named
+    assert not any(node.peer.screening.rejected for node in nodes)
+
+
 @pytest.mark.parametrize("name", ["scaled", "sums", "claims"])
 def test_these_attacks_ruin_an_unprotected_run(name):
     nodes, _, _ = attacked(EARLIER, replace(GROSS[name], rounds=range(4, 8)), 1, defended=False)
