@@ -97,9 +97,9 @@ class Examination:
     def measure(self, averaged: Averaged) -> None:
         """Compare the updates and the shards of the mean with our own update."""
         group, members = averaged.group, averaged.members
-        self._is_unusual = not self._with_faults.isdisjoint(group)
-        # Giving its update no weight is not enough: it has also summed a shard.
-        self.is_suspect = not (self._track or self._distrusted.isdisjoint(group))
+        if self._track is None:  # the shards' tests are wide, so their owners' records count
+            self._is_unusual = not self._with_faults.isdisjoint(group)
+            self.is_suspect = not self._distrusted.isdisjoint(group)
         if self._me not in group:
             work = self._work((*members, Member(self._me, 1.0, 0.0)))
             self._bound_shards(averaged, work, len(group))
