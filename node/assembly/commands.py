@@ -184,6 +184,7 @@ class _Commands:
                 }
                 for ban in self._node.banning.live()
             ],
+            "banned_by_owner": list(map(self._named, self._node.guests.access.banned)),
         }
 
     async def ban(self, params: Params) -> dict[str, Any]:
@@ -201,7 +202,12 @@ class _Commands:
     async def pardon(self, params: Params) -> dict[str, Any]:
         peer = await self._peer(params)
         was_banned = self._node.banning.pardon(peer)
-        return {"schema_version": SCHEMA_VERSION, "peer_id": str(peer), "was_banned": was_banned}
+        return {
+            "schema_version": SCHEMA_VERSION,
+            "peer_id": str(peer),
+            "was_banned": was_banned,
+            "banned_by_owner": peer in self._node.guests.access.banned,
+        }
 
     async def guests(self, params: Params) -> dict[str, Any]:
         """List who may take part in a run that is for certain people, and who would like to."""

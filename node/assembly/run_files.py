@@ -69,7 +69,7 @@ class RunFiles:
         """Why something is not here yet."""
         self.end = RunEnd(node, run)
         self._node = node
-        self._run = run
+        self.run = run
         self._told = told
         self._folder = node.membership.folder
         self._text = text_from_members(run, options_of(node.config), self._folder)
@@ -84,7 +84,7 @@ class RunFiles:
         """Return when all is here that this node needs; waits for members that have it."""
         self._left_bytes, self._sparse = self._node.config.fetch_max_mb * 1_000_000, None
         fetcher = FileFetcher(self._node.caller, codec)
-        model, data = self._run.model, self._run.data
+        model, data = self.run.model, self.run.data
         ours = self._folder / MODEL
         if isinstance(model, HuggingFaceSpec) and Path(model.folder) == ours and not ours.is_dir():
             await self._fetch_model(fetcher, model)
@@ -221,11 +221,11 @@ class RunFiles:
 
     async def give(self) -> None:
         """Offer members what they may have: the model always, the text where the run is private, shared, or had it from members."""
-        node, data = self._node, self._run.data
+        node, data = self._node, self.run.data
         private = node.membership.run_key is not None
         try:
-            if isinstance(self._run.model, HuggingFaceSpec):
-                await self._give_model(self._run.model)
+            if isinstance(self.run.model, HuggingFaceSpec):
+                await self._give_model(self.run.model)
             if not isinstance(data, DocumentsSpec) or not node.config.train:
                 return
             if self._text is not None:

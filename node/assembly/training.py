@@ -349,11 +349,12 @@ class TrainingService:
         warnings = (
             [] if progress.finished else ["the run has not finished: this is not the final model"]
         )
-        model = self._node.run.model
+        run = self._files.run
+        model = run.model
         lacks_base = self._files.is_partial and isinstance(model, HuggingFaceSpec) and model.lora
         try:
             if is_gguf(path):  # refuse before minutes of downloading
-                await trio.to_thread.run_sync(_check_gguf, path, self._node.run)
+                await trio.to_thread.run_sync(_check_gguf, path, run)
             if lacks_base and (options.get("merged") or is_gguf(path)):
                 await self._files.fetch_all_weights()
             elif lacks_base:
@@ -365,7 +366,7 @@ class TrainingService:
             warnings += await trio.to_thread.run_sync(
                 write_credits,
                 path,
-                self._node.run,
+                run,
                 facts.get("step", progress.step or 0),
                 self._node.ledger.entries(),
             )
@@ -375,7 +376,11 @@ class TrainingService:
                 warnings += progress.warnings
             return facts | {"warnings": [*warnings, *progress.problems]}
         except ExportRefusedError as error:
-            raise NodeError(str(error), "try again in a moment") from error
+            raise NodeError(
+                str(error),
+                "try again in a moment; if a member has left, restart it, or stop this node and add"
+                " a copy of that member's state directory with `murmura export PATH --also DIR`",
+            ) from error
         except CheckpointRefusedError as error:
             raise NodeError(
                 f"the checkpoint cannot be read: {error}",

@@ -122,7 +122,8 @@ def who_is_here(report: Mapping[str, Any]) -> Iterator[str]:
     if len(others) > _NAMED_MAX:
         yield f"{len(others) - _NAMED_MAX} more"
     if not others:
-        yield f"{network['peers']} peers connected" if network["peers"] else "no other members yet"
+        peers = network["peers"]
+        yield f"{peers} peer{'s' * (peers != 1)} connected" if peers else "no other members yet"
 
 
 def _reachable(network: Mapping[str, Any]) -> str | None:

@@ -18,16 +18,24 @@ from murmura.swarm.huggingface.hub import name_of
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"
+_ADAPTER_CONFIG: Final = "adapter_config.json"
+_BASE_FROM_PEERS: Final = (
+    "these adapters refer to the base model in this node's state directory: to use the model"
+    " elsewhere, or after deleting the run, export it with `murmura export PATH --merged`"
+)
 
 
 def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...]) -> list[str]:
-    """Write a directory's model card, or a file's side file. Return a warning if that fails."""
+    """Write a directory's model card, or a file's side file. Return warnings for the user."""
     facts = {"run": run.name, "run_id": str(run.run_id), "mode": run.mode, "step": step}
     facts |= summarize(entries, unit_of(run))
     side_file = path.with_name(f"{path.name}.contributions.json")
     try:
         if path.is_dir():
-            _write_card(path, facts | _base_model(run))
+            facts |= _base_model(run)
+            _write_card(path, facts)
+            if (path / _ADAPTER_CONFIG).exists() and facts.get("base_name") == "":
+                return [_BASE_FROM_PEERS]
         elif entries or side_file.exists():
             text = json.dumps(facts, indent=2) + "\n"
             write_atomically(side_file, text.encode(), mode=path.stat().st_mode & 0o666)
@@ -49,7 +57,7 @@ def _base_model(run: RunSpec) -> dict[str, str]:
 def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
     """Keep whatever the user has written around the generated section."""
     card = folder / "README.md"
-    library = "peft" if (folder / "adapter_config.json").exists() else "transformers"
+    library = "peft" if (folder / _ADAPTER_CONFIG).exists() else "transformers"
     base = f"base_model: {json.dumps(name)}\n" if (name := facts.get("base_hub_name")) else ""
     header = f"---\n{base}library_name: {library}\npipeline_tag: text-generation\ntags:\n- murmura\n---\n"
     old = card.read_bytes() if card.exists() else header.encode()

@@ -26,7 +26,7 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
         return _open_folder(file)
     hint = "`murmura export model.safetensors` writes one while a node trains"
     if not file.is_file():
-        raise ConfigError(f"there is no file {file}", hint)
+        raise ConfigError(f"there is no file {file}", f"{hint}; `murmura chat` needs no export")
     try:
         about, tensors = read_export(file)
         if "model" not in about:

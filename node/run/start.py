@@ -41,7 +41,7 @@ def start_lines(run: RunSpec, runs: Path) -> list[str]:
         getattr(importlib.import_module(module), name)(run, whole)
     except ValueError as error:
         raise ConfigError(
-            f"start: {error}", "keep [model] and [optimizer] of the source run"
+            f"start: {error}", "keep the model, optimizer and router of the source run"
         ) from error
     return [*lines, "the checkpoint is complete and compatible"]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -94,7 +95,15 @@ class AdaptivePeer(CollectivePeer):
         alone = self._throughput.alone(self.core.workload.cost)
         if not (rate and alone):
             return None
-        return round(rate / alone, 2) if shared else 1.0
+        return round(min(rate / alone, self._capacity), 2) if shared else 1.0
+
+    @property
+    def _capacity(self) -> float:
+        """The members' combined speed over ours. A speedup beyond it would be a measuring error."""
+        own, shares = self.core.share, self.core.plan.shares
+        if own is None or not all(share.sample_s for share in shares) or len(shares) < 2:
+            return math.inf
+        return sum(own.sample_s / share.sample_s for share in shares)
 
     def _dispatch(self, event: CollectiveEvent) -> None:
         if isinstance(event, StateAdopted) and event.finite:

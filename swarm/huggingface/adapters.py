@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -122,6 +123,7 @@ def adapts_ends(network: Any, adapters: Iterable[str]) -> bool:
 class Merger:
     """Like `merged`, one weight at a time. Takes over a network on the meta device. Raises DataError."""
 
+    @offline()
     def __init__(self, network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> None:
         from peft.tuners.lora import LoraLayer
 
@@ -167,6 +169,7 @@ def save_adapters(path: Path, source: Path, lora: LoraSpec, adapters: Mapping[st
         for name, tensor in adapters.items()
     }
     save_file(tensors, path / ADAPTER_WEIGHTS, {"format": "pt"})
+    shutil.copymode(path / ADAPTER_CONFIG, path / ADAPTER_WEIGHTS)  # safetensors ignores the umask
 
 
 def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
@@ -212,6 +215,7 @@ def _expected_warnings() -> Iterator[None]:
         yield
 
 
+@offline()
 def _config(lora: LoraSpec) -> LoraConfig:
     from peft import LoraConfig
 

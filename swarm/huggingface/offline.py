@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from collections.abc import Iterator
@@ -12,6 +13,8 @@ from typing import Final, cast
 from murmura.swarm.huggingface.extra import needs_extra
 
 _KERNELS: Final = "USE_HUB_KERNELS"
+_KERNEL_LOGGERS: Final = ("bitsandbytes.backends.cpu.ops", "kernels._internals.hf_hub")
+"""peft imports bitsandbytes, which on some CPUs asks for a hub kernel and warns when it gets none."""
 
 
 @dataclass(slots=True)
@@ -39,9 +42,17 @@ def offline() -> Iterator[None]:
         kernels = os.environ.get(_KERNELS)
         constants.HF_HUB_OFFLINE = cast("bool", flag)
         os.environ[_KERNELS] = "0"
+
+        def is_shown(record: logging.LogRecord) -> bool:
+            return record.thread != flag.thread or "kernels-community" not in record.getMessage()
+
+        for name in _KERNEL_LOGGERS:
+            logging.getLogger(name).addFilter(is_shown)
         try:
             yield
         finally:
+            for name in _KERNEL_LOGGERS:
+                logging.getLogger(name).removeFilter(is_shown)
             flag.thread = None  # a module imported in the block may still refer to the flag
             constants.HF_HUB_OFFLINE = flag.default
             if kernels is None:

@@ -31,6 +31,10 @@ def test_adapters_and_the_merged_model_have_the_reported_loss(machines):
     finish(second)  # the founder returns after the end
     first = founder.start(resume)
     reported = finish(first, second)
+    # The joiner has not restarted since it received the run, which names no local path.
+    assert "--merged" in joiner.attempt("murmura export adapters/").stderr
+    assert "received from peers" in (joiner.home / "adapters/README.md").read_text()
+    assert len({file.stat().st_mode for file in (joiner.home / "adapters").iterdir()}) == 1
     stop(first, second)
 
     founder.run(export)

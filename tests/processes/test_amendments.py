@@ -127,6 +127,8 @@ def test_bans_handover_and_data_that_is_not_shared(start, tmp_path):
     amend(owner, "--ban", peer)
     until(member, lambda status: "excluded" in str(status["unhealthy_reasons"]))
     assert not owner.ask("peers")["peers"]
+    assert owner.command("bans").stdout.startswith(peer)
+    assert "amend --unban" in owner.command("unban", peer).stdout
     amend(owner, "--unban", peer[-8:], "--owner", member.json("owner")["owner"])
     finished(nodes, 2)
     assert "only the run's owner" in owner.command("amend", "--steps", "+8").stderr

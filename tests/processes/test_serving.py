@@ -27,16 +27,14 @@ def test_a_running_and_a_stopped_node_give_the_same_answer(tmp_path):
     )
     (tmp_path / "run.toml").write_text(run_file_for(str(data), model=str(base), rank=2))
     with daemons() as started:
-        node = ForkedDaemon(
-            tmp_path / "a",
-            "--run",
-            str(tmp_path / "run.toml"),
-            "--threads",
-            "1",
-            "--notices",
-            "off",
-        )
-        started.append(node)
+        flags = "--threads", "1", "--notices", "off"
+        run = "--run", str(tmp_path / "run.toml"), "--private"
+        started.append(founder := ForkedDaemon(tmp_path / "a", *run, *flags))
+        founder.wait_ready()
+        founder.wait_until(trained, PATIENCE_S)
+        # A joiner knows the run as it was sent, without the model's path.
+        invite = founder.ask("invite")["invite"]
+        started.append(node := ForkedDaemon(tmp_path / "b", "--join", invite, *flags))
         node.wait_ready()
         node.wait_until(trained, PATIENCE_S)
         for _ in range(2):  # the second replaces the first

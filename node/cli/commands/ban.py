@@ -28,8 +28,11 @@ def command(
 ) -> None:
     """Ban PEER: disconnect it and ignore its messages.
 
-    The ban applies to this node only. PEER is an ID from `murmura peers`, or the name or last
-    eight characters shown by `murmura status`.
+    The ban applies to this node only: other members still average with PEER. The run's owner
+    removes it everywhere with `murmura amend --ban PEER`.
+
+    PEER is an ID from `murmura peers`, or the name or last eight characters shown by
+    `murmura status`.
     """
     try:
         params = {} if span is None else {"for_s": seconds_of(span)}

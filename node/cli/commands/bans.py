@@ -23,9 +23,15 @@ def command(
     if as_json:
         print_json(answer)
         return
-    if not answer["bans"]:
+    by_owner = answer.get("banned_by_owner", ())
+    if not (answer["bans"] or by_owner):
         click.echo("no banned peers")
     for ban in answer["bans"]:
-        name = f" ({shown(ban['name'])})" if ban["name"] else ""
         why = shown(ban["reason"]) or "banned manually"
-        click.echo(f"{ban['peer_id']}{name} until {ban['until']}: {why}")
+        click.echo(f"{_who(ban)} until {ban['until']}: {why}")
+    for ban in by_owner:
+        click.echo(f"{_who(ban)}: banned on every node by the run's owner")
+
+
+def _who(ban: dict[str, str]) -> str:
+    return ban["peer_id"] + (f" ({shown(ban['name'])})" if ban["name"] else "")

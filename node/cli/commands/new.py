@@ -165,7 +165,9 @@ def command(
     generate the run file and start training in one step.
     """
     if (options["stages"] or lora) and not options["model"]:
-        raise click.UsageError("--stages and --lora require --model")
+        raise click.UsageError(
+            "--stages and --lora require --model; `murmura help run-file` shows how to write a pipeline for the built-in model"
+        )
     if (options["memory"] or options["optimizer_bits"]) and not options["model"]:
         raise click.UsageError("--memory and --optimizer-bits require --model")
     if options["base_bits"] and not lora:

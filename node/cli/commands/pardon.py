@@ -27,6 +27,11 @@ def command(
         answer = client.call("pardon", peer=peer)
     if as_json:
         print_json(answer)
+    elif answer.get("banned_by_owner"):
+        click.echo(
+            f"{answer['peer_id']} stays banned by the run's owner, who can lift that with"
+            " `murmura amend --unban PEER`"
+        )
     elif answer["was_banned"]:
         click.echo(f"unbanned {answer['peer_id']}")
     else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import pkgutil
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ import pytest
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.chat import turns_of
 from murmura.swarm.huggingface.hub import download
+from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.text_model import open_folder
 from tests.swarm.huggingface.folders import make_folder
 from tests.swarm.huggingface.test_saving import export
@@ -67,3 +69,12 @@ def test_access_is_restored_after_an_error(tmp_path: Path, monkeypatch: pytest.M
     assert "USE_HUB_KERNELS" not in os.environ
     monkeypatch.setattr(hub, "snapshot_download", lambda name, **_: "" if is_offline() else name)
     assert download("owner/model") == Path("owner/model")
+
+
+def test_the_refusal_of_an_optional_kernel_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+    log, refusal = logging.getLogger("bitsandbytes.backends.cpu.ops"), "no kernels-community/x"
+    with offline():
+        log.warning(refusal)
+        log.warning("another problem")
+    log.warning(refusal)
+    assert caplog.messages == ["another problem", refusal]
