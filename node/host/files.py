@@ -8,10 +8,8 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any
 
 from murmura.node.errors import BusyError, file_error
-from murmura.node.host.toml_file import read_toml_file
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
@@ -31,11 +29,6 @@ def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
             raise
     except OSError as error:
         raise file_error(error, f"cannot write {path}") from error
-
-
-def read_toml(path: Path, what: str, *, bytes_max: int) -> dict[str, Any]:
-    """Return what a TOML file says, without its lines: see `read_toml_file`."""
-    return read_toml_file(path, what, bytes_max=bytes_max).data
 
 
 def leave_deleted_folder(refuge: Path) -> None:

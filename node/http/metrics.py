@@ -159,13 +159,8 @@ def families(status: Status) -> Iterator[Family]:
         yield from _of_mode(mode, MODES[mode].metrics, section)
 
 
-def metric_names() -> set[str]:
-    """Return the name of every sample that a node may have, of any mode: what a dashboard may ask for."""
-    return set(metric_units())
-
-
 def metric_units() -> dict[str, Unit]:
-    """Return every such name with its unit; what a sample has is the unit's base."""
+    """Return the name and unit of every metric of any mode. Samples are in the unit's base."""
     units = dict.fromkeys(("murmura_node_info", "murmura_state"), Unit.NUMBER)
     units |= dict.fromkeys(("murmura_service_up", "murmura_service_restarts_total"), Unit.NUMBER)
     units["murmura_loop_lag_seconds"] = _LOOP_LAG

@@ -36,6 +36,7 @@ from murmura.node.p2pd.control_pb2 import (
     Response,
     StreamOpenRequest,
 )
+from murmura.node.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import Invite
 
@@ -156,27 +157,21 @@ class _Line:
 
     def request(self, request: Request) -> Response:
         """Ask p2pd itself, and read not a byte more than its answer: a stream may follow. Raises NodeError."""
-        body = request.SerializeToString()
         try:
-            self.send(_varint(len(body)) + body)
+            self.send(encode_delimited(request))
             response = Response()
             response.ParseFromString(self._exactly(self._length()))
         except TimeoutError:
             raise
-        except (OSError, EOFError, DecodeError) as error:
+        except (OSError, EOFError, DecodeError, MessageTooLongError) as error:
             raise _gone(error) from error
         return response
 
     def _length(self) -> int:
-        length = shift = 0
-        while True:
-            (byte,) = self._exactly(1)
-            length |= (byte & 0x7F) << shift
-            shift += 7
-            if length > _ANSWER_BYTES_MAX or shift > 35:
-                raise EOFError("its response is too long")
-            if byte < 0x80:
-                return length
+        prefix = b""
+        while (length := decode_length(prefix, _ANSWER_BYTES_MAX)) is None:
+            prefix += self._exactly(1)
+        return length
 
     def _exactly(self, count: int) -> bytes:
         taken = b""
@@ -229,12 +224,3 @@ def _why_not(said: str, target: Target, left_s: float) -> UnavailableError:
 
 def _gone(error: Exception) -> NodeError:
     return NodeError(f"p2pd does not answer: {error}")
-
-
-def _varint(value: int) -> bytes:
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)

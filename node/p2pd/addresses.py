@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+import varint
 from multiaddr import Multiaddr
 from multiaddr.exceptions import Error as MultiaddrError
 
@@ -20,8 +21,7 @@ from murmura.node.errors import BusyError, ConfigError, NodeError
 from murmura.protocols.addresses import host_of, is_public, with_announced_ports
 from murmura.protocols.ids import PeerID
 
-_UNIX_CODE: Final = b"\x90\x03"
-"""400 as an unsigned varint."""
+_UNIX_CODE: Final = 400
 
 
 def address_to_bytes(text: str) -> bytes:
@@ -89,7 +89,7 @@ def in_order_of_reach(addresses: Iterable[str]) -> list[str]:
 def unix_address_bytes(path: Path) -> bytes:
     """Encode /unix/<absolute path>, the leading slash kept."""
     raw = os.fsencode(path.absolute())
-    return _UNIX_CODE + _varint(len(raw)) + raw
+    return bytes(varint.encode(_UNIX_CODE) + varint.encode(len(raw))) + raw
 
 
 def split_peer(address: str) -> tuple[PeerID, str]:
@@ -207,12 +207,3 @@ def _listen_error(listen: str, error: OSError, setting: str) -> BusyError | Conf
             reason, hint=f"ports below 1024 are for root: choose another with {setting}"
         )
     return ConfigError(reason, hint=f"choose an address of this machine with {setting}")
-
-
-def _varint(value: int) -> bytes:
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)

@@ -32,6 +32,7 @@ from murmura.node.p2pd.control_pb2 import (
     StreamInfo,
     StreamOpenRequest,
 )
+from murmura.node.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
 from murmura.node.p2pd.sockets import P2pdStream, UnixStream
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Notice, StreamClosedError
@@ -172,30 +173,17 @@ async def read_notice(stream: UnixStream) -> Notice:
     return Notice(PeerID(getattr(message, "from")), message.data)
 
 
-def encode_delimited(message: Message) -> bytes:
-    """Return the message behind its length as an unsigned varint."""
-    body = message.SerializeToString()
-    length, prefix = len(body), bytearray()
-    while length > 0x7F:
-        prefix.append(length & 0x7F | 0x80)
-        length >>= 7
-    prefix.append(length)
-    return bytes(prefix) + body
-
-
 async def read_delimited(stream: UnixStream, kind: type[M]) -> M:
     """Read one message and not a byte more: what follows belongs to the stream. Raises StreamClosedError."""
-    length = shift = 0
-    while True:
-        byte = await stream.receive_some(1)
-        if not byte:
-            raise StreamClosedError("p2pd hung up")
-        length |= (byte[0] & 0x7F) << shift
-        shift += 7
-        if length > MESSAGE_BYTES_MAX or shift > 35:
-            raise StreamClosedError("p2pd sent a message that is too long")
-        if byte[0] < 0x80:
-            break
+    prefix = b""
+    try:
+        while (length := decode_length(prefix, MESSAGE_BYTES_MAX)) is None:
+            byte = await stream.receive_some(1)
+            if not byte:
+                raise StreamClosedError("p2pd hung up")
+            prefix += byte
+    except MessageTooLongError as error:
+        raise StreamClosedError("p2pd sent a message that is too long") from error
     body = memoryview(bytearray(length))
     await stream.receive_into(body)
     message = kind()

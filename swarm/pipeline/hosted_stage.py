@@ -87,10 +87,6 @@ class HostedStage(HostedModule):
         module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
 
-    @property
-    def parameter_count(self) -> int:
-        return self.layout.elements
-
     def retrying(self, call: Callable[[], Result]) -> Result:
         """Repeat a call that ran out of memory, with less of it. Raises torch.OutOfMemoryError."""
         counted = self.counted

@@ -17,7 +17,6 @@ Rules:
 from __future__ import annotations
 
 import enum
-import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -127,13 +126,8 @@ class FetchPlan:
         ]
         return min(waits, default=None) if self._wanted else None
 
-    def on_chunk(self, donor: PeerID, chunk: int, data: bytes | bytearray | memoryview) -> Arrival:
-        """Check the bytes a donor sent. Costs one SHA-256 of them, so it may run on the codec thread."""
-        matches = hashlib.sha256(data).digest() == self._manifest.chunks[chunk]
-        return self.on_checked_chunk(donor, chunk, matches=matches)
-
     def on_checked_chunk(self, donor: PeerID, chunk: int, *, matches: bool) -> Arrival:
-        """Take note of a chunk whose hash was checked elsewhere."""
+        """Record a received chunk. The caller has compared its hash with the manifest, off the event loop."""
         state = self._state_of(donor)
         if not matches:
             state.blamed = True

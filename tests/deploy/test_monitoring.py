@@ -13,7 +13,7 @@ from typing import Any, Final
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from murmura.node.http.metrics import Metrics, metric_names
+from murmura.node.http.metrics import Metrics, metric_units
 from murmura.node.modes import MODES
 from tests.node.http.test_metrics import full_status
 from tests.patience import PATIENCE_S
@@ -40,7 +40,7 @@ def _expressions() -> Iterator[str]:
 
 
 def test_only_metrics_that_exist_are_asked_for() -> None:
-    known = metric_names() | {"up"}
+    known = {*metric_units(), "up"}
     for expression in _expressions():
         asked = set(_NAME.findall(expression))
         assert asked, f"asks for nothing: {expression}"

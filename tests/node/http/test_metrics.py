@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from murmura.node.http.metrics import Metrics, metric_names
+from murmura.node.http.metrics import Metrics, metric_units
 from murmura.node.modes import MODES
 from tests.node.cli.samples import STATUS
 from tests.patience import PATIENCE_S
@@ -69,7 +69,7 @@ def test_what_is_not_known_has_no_sample() -> None:
 def test_all_names_of_a_mode_are_declared_and_come_out(mode: str) -> None:
     names = {name for name, _ in samples(full_status(mode))}
     others = {f"murmura_{other}_" for other in MODES if other != mode}
-    assert names == {name for name in metric_names() if not name.startswith(tuple(others))}
+    assert names == {name for name in metric_units() if not name.startswith(tuple(others))}
 
 
 @pytest.mark.process

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from murmura.node.assembly.training import build_services
-from murmura.node.http.metrics import metric_names
+from murmura.node.http.metrics import metric_units
 from murmura.node.modes import MODES
 from murmura.node.services import ServiceGroup
 from murmura.swarm.units import Unit
@@ -62,7 +62,7 @@ steps = 100000
 
 def test_the_names_of_metrics_are_the_golden_ones() -> None:
     """Adding one: add it to the golden file. Dashboards of others ask for these: none is renamed or removed."""
-    assert sorted(metric_names()) == json.loads(NAMES.read_text())
+    assert sorted(metric_units()) == json.loads(NAMES.read_text())
 
 
 def run_of(mode: str, world: World) -> str:

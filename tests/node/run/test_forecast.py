@@ -37,9 +37,9 @@ def test_a_forecast_counts_the_parameters_that_torch_makes(stages: int) -> None:
     for part in forecasts(run):
         assert part.stage is not None
         hosted = HostedStage(run, part.stage)
-        assert part.parameters == hosted.parameter_count
+        assert part.parameters == hosted.layout.elements
         held = sum(t.numel() for t in hosted._vectors().values())
-        assert part.memory_bytes >= 4 * (held + 2 * hosted.parameter_count)
+        assert part.memory_bytes >= 4 * (held + 2 * hosted.layout.elements)
     assert len(forecasts(run)) == pipeline_of(run).stages
 
 

@@ -21,8 +21,9 @@ from murmura.node.errors import (
     file_error,
 )
 from murmura.node.host.config import load
-from murmura.node.host.files import read_toml, write_atomically
+from murmura.node.host.files import write_atomically
 from murmura.node.host.identity import Identity
+from murmura.node.host.toml_file import read_toml_file
 from murmura.node.run.file import read_run_file
 from tests.node.nodes import RUN_TOML
 
@@ -56,16 +57,16 @@ def test_what_is_no_text_is_said_to_be_no_toml(tmp_path: Path, raw: bytes) -> No
     path = tmp_path / "x.toml"
     path.write_bytes(raw)
     with pytest.raises(ConfigError, match="is not valid TOML"):
-        read_toml(path, "the run file", bytes_max=100)
+        read_toml_file(path, "the run file", bytes_max=100)
 
 
 def test_a_file_that_is_none_is_named_as_what_it_is(tmp_path: Path) -> None:
     for path, says in ((tmp_path, "Is a directory"), (tmp_path / "none", "No such file")):
         with pytest.raises(ConfigError, match=says):
-            read_toml(path, "the run file", bytes_max=100)
+            read_toml_file(path, "the run file", bytes_max=100)
     (tmp_path / "large").write_bytes(b"#" * 101)
     with pytest.raises(ConfigError, match="at most 100 bytes"):
-        read_toml(tmp_path / "large", "the run file", bytes_max=100)
+        read_toml_file(tmp_path / "large", "the run file", bytes_max=100)
 
 
 @pytest.mark.parametrize(

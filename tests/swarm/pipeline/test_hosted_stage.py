@@ -188,7 +188,7 @@ def test_a_microbatch_counted_twice_is_seen_in_the_parameters() -> None:
 
 def test_steps_follow_each_other() -> None:
     stage = HostedStage(tiny_run(), 0)
-    gradient = torch.zeros(stage.parameter_count, dtype=torch.float64)
+    gradient = torch.zeros(stage.layout.elements, dtype=torch.float64)
     with pytest.raises(LocalProtocolError):
         stage.apply_step(gradient, clip_scale=1.0, step=1)
     stage.apply_step(gradient, clip_scale=1.0, step=0)
@@ -199,7 +199,7 @@ def test_steps_follow_each_other() -> None:
 def test_a_joiner_that_loads_a_snapshot_continues_with_the_same_bits() -> None:
     run = tiny_run()
     old, joiner = HostedStage(run, 1), HostedStage(run, 1)
-    gradient = torch.randn(old.parameter_count, dtype=torch.float64)
+    gradient = torch.randn(old.layout.elements, dtype=torch.float64)
     old.apply_step(gradient, clip_scale=0.5, step=0)
     joiner.load(old.snapshot())
     for stage in (old, joiner):
@@ -214,7 +214,7 @@ def test_a_snapshot_does_not_change_with_later_steps() -> None:
     stage = HostedStage(tiny_run(), 1)
     before = stage.snapshot()
     copies = {name: tensor.clone() for name, tensor in before.items()}
-    stage.apply_step(torch.ones(stage.parameter_count, dtype=torch.float64), clip_scale=1.0, step=0)
+    stage.apply_step(torch.ones(stage.layout.elements, dtype=torch.float64), clip_scale=1.0, step=0)
     assert all(torch.equal(before[name], copies[name]) for name in before)
     assert not torch.equal(
         stage.snapshot()["parameters/layers.1.mlp.up.weight"],

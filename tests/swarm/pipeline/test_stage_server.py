@@ -106,7 +106,7 @@ def test_one_callers_nan_costs_the_others_nothing() -> None:
 def test_calls_for_another_step_are_refused_when_their_turn_comes() -> None:
     async def body(server: StageServer, compute: ComputeThread) -> None:
         stage = server.stage
-        zeros = torch.zeros(stage.parameter_count, dtype=torch.float64)
+        zeros = torch.zeros(stage.layout.elements, dtype=torch.float64)
 
         async def late() -> None:
             with pytest.raises(StepPassedError) as refusal:

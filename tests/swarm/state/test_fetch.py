@@ -25,7 +25,7 @@ def plan_of(*donors: PeerID) -> FetchPlan:
 
 
 def answer(plan: FetchPlan, request: ChunkRequest) -> Arrival:
-    return plan.on_chunk(request.donor, request.chunk, SNAPSHOT.chunk(request.chunk))
+    return plan.on_checked_chunk(request.donor, request.chunk, matches=True)
 
 
 def test_donors_share_the_work_lowest_chunks_first() -> None:
@@ -56,7 +56,7 @@ def test_an_honest_donor_is_enough() -> None:
 def test_the_donor_of_a_false_chunk_is_blamed_and_its_chunks_go_to_another() -> None:
     plan = plan_of(A, B)
     first = plan.next_requests(0.0)
-    assert plan.on_chunk(A, 0, b"false bytes") is Arrival.FALSE
+    assert plan.on_checked_chunk(A, 0, matches=False) is Arrival.FALSE
     assert plan.blamed == (A,)
     for request in first:
         if request.donor == B:
@@ -67,7 +67,7 @@ def test_the_donor_of_a_false_chunk_is_blamed_and_its_chunks_go_to_another() -> 
 def test_a_blamed_donor_stays_out_even_when_it_is_found_again() -> None:
     plan = plan_of(A)
     plan.next_requests(0.0)
-    plan.on_chunk(A, 0, b"")
+    plan.on_checked_chunk(A, 0, matches=False)
     plan.add_donor(A)
     assert plan.next_requests(0.0) == []
     assert plan.stuck
@@ -145,7 +145,7 @@ def test_with_one_honest_donor_left_the_transfer_ends_and_only_liars_are_blamed(
         request = in_flight.pop(chance.randrange(len(in_flight)))
         fate = chance.choice(["answer", "lie", "fail", "busy"])
         if fate == "lie" and request.donor == A:
-            plan.on_chunk(A, request.chunk, b"lie")
+            plan.on_checked_chunk(A, request.chunk, matches=False)
         elif fate == "fail" and request.donor == B:
             plan.on_failure(B, request.chunk)
         elif fate == "busy":

@@ -24,7 +24,7 @@ CHUNK_BYTES = 4096
 def stage_after_a_step() -> HostedStage:
     stage = HostedStage(tiny_run(), 1)
     gradient = torch.randn(
-        stage.parameter_count, dtype=torch.float64, generator=torch.Generator().manual_seed(3)
+        stage.layout.elements, dtype=torch.float64, generator=torch.Generator().manual_seed(3)
     )
     stage.apply_step(gradient, clip_scale=1.0, step=0)
     return stage
