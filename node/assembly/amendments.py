@@ -14,6 +14,7 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.phase_files import PhaseFiles
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
+from murmura.node.host.logs import DISPLAY
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain
 from murmura.protocols.amendments.follower import (
     SERVICE,
@@ -154,7 +155,12 @@ class Amendments:
 
     def _adopt(self, chain: Chain) -> None:
         last = chain.entries[-1]
-        log.info("amendment received: number=%d summary=%a", last.number, last.amendment.summary)
+        log.info(
+            "amendment received: number=%d summary=%a",
+            last.number,
+            last.amendment.summary,
+            extra=DISPLAY,
+        )
         self._node.guests.access, self._disk_problem = chain.access, ""
         try:
             self._store.keep(chain)

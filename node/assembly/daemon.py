@@ -107,10 +107,17 @@ def run_daemon(effective: Effective, *, new_epoch: bool = False) -> None:
     A node that has let go of everything in order to pause goes on as its own program, started anew in this process.
     """
     config = effective.config
-    logs.set_up(level=config.log_level, style=config.log_format)
+    interactive = terminal.replaces_log(effective)
+    if interactive:
+        logs.set_up_terminal()
+    else:
+        logs.set_up(level=config.log_level, style=config.log_format)
     be_nice(config.nice)
     cap_library_threads(config.compute_threads)
     with prepared(effective, new_epoch=new_epoch) as startup:
+        if interactive:  # only now does this node own the state directory
+            logs.add_file(effective.paths.log)
+            log.info("log file: %s", effective.paths.log, extra=logs.DISPLAY)
         keep_last_run(config, effective.paths, startup.membership.run_id)
         try:
             pauses = trio.run(serve, startup)

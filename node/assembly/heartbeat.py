@@ -12,6 +12,7 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.status import one_line, unhealthy_reasons
 from murmura.node.host.files import leave_deleted_folder
 from murmura.node.host.limits import usage
+from murmura.node.host.logs import DISPLAY
 from murmura.node.host.systemd import Supervisor
 from murmura.protocols.health import GRACE_S, Facts
 from murmura.swarm.hosting.progress import chunks_done
@@ -51,7 +52,7 @@ async def watch_health(node: Node) -> None:
             log.warning("unhealthy: %s", "; ".join(problems))
             node.duplicate.look()
         elif unhealthy and not problems:
-            log.info("healthy again")
+            log.info("healthy again", extra=DISPLAY)
         unhealthy = bool(problems)
         await trio.sleep(LOOK_EVERY_S)
 

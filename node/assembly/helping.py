@@ -18,6 +18,7 @@ import trio
 from murmura.node.assembly.node import Node
 from murmura.node.errors import NodeError
 from murmura.node.host.files import write_atomically
+from murmura.node.host.logs import DISPLAY
 from murmura.protocols.helping import (
     BEGIN_SERVICE,
     Beginning,
@@ -61,7 +62,7 @@ class Helper:
         if node.membership.first:
             self._begun.unlink(missing_ok=True)
         task_status.started()
-        node.life.has_state(node.run.mode, "helps: neither hosts nor trains")
+        node.life.has_state(node.run.mode, "helper: neither hosts nor trains")
         while True:
             waited = not self.beginning.begun
             peers = await node.host.peers()
@@ -69,7 +70,7 @@ class Helper:
                 for peer in node.rng.sample(list(peers), min(ASKED_MAX, len(peers))):
                     nursery.start_soon(self._look, peer)
             if waited and self.beginning.begun:
-                log.info("the run has started")
+                log.info("the run has started", extra=DISPLAY)
                 write_atomically(self._begun, b"")
             await trio.sleep(LOOK_EVERY_S if self.beginning.begun else LOOK_WAITING_S)
 
@@ -85,7 +86,9 @@ class Helper:
         return Progress(role="helps", step=self._step, waiting_for=waits, resting=True)
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        raise NodeError("this node holds no model: it only helps", "ask one that hosts or trains")
+        raise NodeError(
+            "this node is a helper and holds no model", "use a node that hosts or trains"
+        )
 
     @property
     def _begun(self) -> Path:

@@ -24,6 +24,7 @@ from murmura.node.errors import ConfigError, file_error
 from murmura.node.host.clock import unix_s
 from murmura.node.host.files import write_atomically
 from murmura.node.host.http_address import HttpAddress, parse_address
+from murmura.node.host.logs import DISPLAY
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
 from murmura.node.http.listener import BoundedListener
@@ -98,7 +99,7 @@ async def open_server(node: Node) -> AsyncIterator[HttpServer]:
     inner, address = await listen(wanted, option="--http-listen")
     async with BoundedListener(inner) as listener:
         server = HttpServer(node, address, listener)
-        log.info("http: address=%s", server.address)
+        log.info("http: address=%s", server.address, extra=DISPLAY)
         yield server
 
 

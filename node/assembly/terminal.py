@@ -1,6 +1,7 @@
-"""What a person sees who has started a node in a terminal: that it lives, how far it is, how to stop and to go on.
+"""The progress display of a node that was started in a terminal.
 
-Plain lines, since the log's stand between them: soon after each other at first, once a minute later. Programs read `murmura status`.
+It prints plain lines, so that warnings can appear between them: every few seconds at first, then once a minute.
+Programs should read `murmura status` instead.
 """
 
 from __future__ import annotations
@@ -13,13 +14,24 @@ from typing import Final
 import trio
 
 from murmura.node.assembly.node import Node
+from murmura.node.host.config import Effective
 from murmura.node.run.file_places import who_gets
+from murmura.protocols.life import LifeState
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, TextSpec
 from murmura.protocols.shown import duration, shown
 from murmura.swarm.mode import Progress
 
 FIRST_S: Final = 3.0
 PAUSE_MAX_S: Final = 60.0
+
+
+def replaces_log(effective: Effective) -> bool:
+    """Return whether the log would share a terminal with this display, although no log setting asks for that."""
+    asked = any(
+        setting.key in ("log_level", "log_format") and setting.origin != "default"
+        for setting in effective.settings
+    )
+    return sys.stdout.isatty() and sys.stderr.isatty() and not asked
 
 
 def progress_line(progress: Progress, left_s: float | None) -> str:
@@ -43,7 +55,7 @@ def _facts(progress: Progress, left_s: float | None) -> Iterator[str]:
     if progress.problems:
         yield shown(progress.problems[0])
     elif progress.waiting_for:
-        yield f"waits for {shown(progress.waiting_for)}"
+        yield f"waiting for {shown(progress.waiting_for)}"
     elif left_s is not None:
         yield f"{duration(left_s)} left"
 
@@ -94,7 +106,8 @@ async def show(node: Node) -> None:
     while True:
         await trio.sleep(pause_s)
         progress = node.progress()
-        if not node.trains or not node.life.takes_work:
+        is_preparing = node.life.snapshot.state in (LifeState.JOINING, LifeState.SYNCING)
+        if not (node.trains or is_preparing) or not node.life.takes_work:
             continue
         if progress.finished:
             usage = node.usage.cpu_seconds if node.usage is not None else None

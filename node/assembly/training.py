@@ -22,6 +22,7 @@ from murmura.node.errors import NodeError
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
+from murmura.node.host.logs import NO_DISPLAY
 from murmura.node.modes import build_mode
 from murmura.node.run.export_options import check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
@@ -206,7 +207,7 @@ class TrainingService:
         if text_from_members(node.run, node_options, node.membership.folder) is None:
             self._refused = refused_pattern(node.run, node_options) or ""
         if self._refused:
-            log.error("does not train: %s", self._refused)
+            log.error("not training: %s", self._refused)
             node.life.needs_state(self.name, "waiting for permission to read the run's text")
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
@@ -258,7 +259,7 @@ class TrainingService:
                 await self._node.checkpoints.save_best()
             if progress.finished and not was_finished:
                 for warning in progress.warnings:
-                    log.warning("%s", warning)
+                    log.warning("%s", warning, extra=NO_DISPLAY)  # `terminal.end_lines` has it
             was_finished = bool(progress.finished)
 
     def _record_divergence(self, progress: Progress) -> bool:

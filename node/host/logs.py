@@ -1,13 +1,15 @@
-"""Logs on stderr: one line per event, as text or JSON, with the step, microbatch or round they are about.
+"""The daemon's log: one line per event, as text or JSON, with the step, microbatch or round that it concerns.
 
     with about(step=12, microbatch=340):
         log.info("microbatch done: peer=%s", peer.short)
 
     2026-08-23T10:15:02.113Z INFO  node.assembly.training: microbatch done: peer=9mWnXhQa step=12 microbatch=340
 
-Rules: text from peers is never passed to a logger (say who and what rule they broke); control characters are escaped
-here all the same, so that no line can be forged. The same phrase is written once a minute, and counted in between. As JSON:
-docs/operations.md says what each key means.
+The log goes to stderr. While a node shows its progress in a terminal, the log goes to a file instead, and the terminal
+gets only warnings, errors and the records marked with `DISPLAY`.
+
+Never pass a peer's text to a logger: name the peer and the rule that it broke. Control characters are escaped anyway, so
+that no line can be forged. A repeated phrase is written once a minute, with a count. docs/operations.md lists the JSON keys.
 """
 
 from __future__ import annotations
@@ -19,6 +21,8 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from logging.handlers import RotatingFileHandler
+from pathlib import Path
 from typing import IO, Any, Final, Literal, TypeAlias
 
 from murmura.node.host.systemd import stderr_is_journal
@@ -31,6 +35,12 @@ REPEATS_MAX: Final = 1
 REPEAT_WINDOW_S: Final = 60.0
 PHRASES_MAX: Final = 1024
 """Phrases remembered for counting; phrases are ours (templates, not text), so this is never reached in practice."""
+FILE_BYTES_MAX: Final = 5_000_000
+"""A log file is rotated at this size, and one earlier file is kept."""
+DISPLAY: Final = {"display": True}
+"""Pass as `extra` to show a record below WARNING in the terminal too."""
+NO_DISPLAY: Final = {"display": False}
+"""Pass as `extra` for a warning that the terminal shows in another form."""
 
 _about: ContextVar[Mapping[str, Fact] | None] = ContextVar("murmura_log_about", default=None)
 _PRIORITY: Final = {
@@ -60,16 +70,44 @@ def set_up(
     journal: bool | None = None,
 ) -> None:
     """Send all logs of this process to stderr. Called once, by the entry points; tests may call it again."""
-    handler = logging.StreamHandler(stream or sys.stderr)
-    handler.addFilter(_remember_facts)
-    handler.addFilter(RepeatFilter())
     inner = JsonFormatter() if style == "json" else TextFormatter()
     to_journal = stderr_is_journal() if journal is None else journal
-    handler.setFormatter(JournalFormatter(inner) if to_journal else inner)
+    handler = logging.StreamHandler(stream or sys.stderr)
+    _install(handler, JournalFormatter(inner) if to_journal else inner, level)
+
+
+def set_up_terminal(stream: IO[str] | None = None) -> None:
+    """Show only what the user must see, without timestamps or logger names. Follow this with `add_file`."""
+    handler = logging.StreamHandler(stream or sys.stderr)
+    handler.addFilter(lambda record: getattr(record, "display", record.levelno >= logging.WARNING))
+    _install(handler, TerminalFormatter(), "info")
+
+
+def add_file(path: Path) -> None:
+    """Also append the whole log to a file of bounded size."""
+    handler = _LogFile(path, maxBytes=FILE_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True)
+    logging.getLogger().addHandler(_configured(handler, TextFormatter()))
+
+
+class _LogFile(RotatingFileHandler):
+    def handleError(self, record: logging.LogRecord) -> None:
+        """Drop the line if the disk is full or not writable, instead of printing a traceback."""
+        if not isinstance(sys.exception(), OSError):
+            super().handleError(record)
+
+
+def _install(handler: logging.Handler, formatter: logging.Formatter, level: str) -> None:
     root = logging.getLogger()
-    root.handlers[:] = [handler]
+    root.handlers[:] = [_configured(handler, formatter)]
     root.setLevel(level.upper())
-    logging.getLogger("multiaddr").setLevel(logging.INFO)  # at debug it tells of every byte
+    logging.getLogger("multiaddr").setLevel(logging.INFO)  # at debug level it logs every byte
+
+
+def _configured(handler: logging.Handler, formatter: logging.Formatter) -> logging.Handler:
+    handler.addFilter(_remember_facts)
+    handler.addFilter(RepeatFilter())
+    handler.setFormatter(formatter)
+    return handler
 
 
 def _remember_facts(record: logging.LogRecord) -> bool:
@@ -127,6 +165,15 @@ class TextFormatter(logging.Formatter):
         head = f"{utc_text(record.created)} {record.levelname:<7} {_logger_name(record)}:"
         line = f"{head} {shown(record.getMessage())}{facts}"
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
+
+
+class TerminalFormatter(logging.Formatter):
+    """The message alone, after `warning:` or `error:` where that applies."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        level = f"{record.levelname.lower()}: " if record.levelno >= logging.WARNING else ""
+        details = " (the log has the traceback)" if record.exc_info else ""
+        return f"{level}{shown(record.getMessage())}{details}"
 
 
 class JsonFormatter(logging.Formatter):

@@ -51,6 +51,11 @@ class Paths:
         return self.state_dir / "lock"
 
     @property
+    def log(self) -> Path:
+        """The log of a node that runs in a terminal."""
+        return self.state_dir / "node.log"
+
+    @property
     def ports(self) -> Path:
         return self.state_dir / "ports.msgpack"
 

@@ -19,7 +19,7 @@ from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.limits import cores_busy, on_battery, usage
-from murmura.node.host.logs import utc_text
+from murmura.node.host.logs import DISPLAY, utc_text
 from murmura.node.life.state import NodeLife
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -117,7 +117,9 @@ class PausingService:
                 log.warning("cannot save the pause for the next start: %s", error)
         if because != self._because:
             self._because = because
-            log.info("paused: %s" if because else "not paused any more%s", because or "")
+            log.info(
+                "paused: %s" if because else "no longer paused%s", because or "", extra=DISPLAY
+            )
         self._act()
 
     def _act(self) -> None:

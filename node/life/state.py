@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import trio
 
+from murmura.node.host.logs import DISPLAY
 from murmura.protocols.life import (
     Drain,
     DrainAsked,
@@ -149,7 +150,7 @@ class NodeLife:
         match effect:
             case Entered(state, reason):
                 # A phrase for each state: of one that comes and goes, the others are still seen.
-                log.info(f"state: {state} (%s)", reason)  # noqa: G004
+                log.info(f"state: {state} (%s)", reason, extra=DISPLAY)  # noqa: G004
                 if self._on_change:
                     self._on_change(self.snapshot)
             case Redial():

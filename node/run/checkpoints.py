@@ -23,6 +23,7 @@ import trio
 from murmura.node.errors import LostError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
+from murmura.node.host.logs import DISPLAY
 from murmura.protocols.ids import RunID
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.cadence import Cadence, OwnCadence
@@ -365,7 +366,7 @@ class Checkpoints:
         self._write_seconds = round(trio.current_time() - began_s, 3)
         self._written += 1
         if self._disk_problem or part.name in self._part_problems:
-            log.info("checkpoints are written again")
+            log.info("checkpoints are written again", extra=DISPLAY)
         self._disk_problem = ""
         self._part_problems.pop(part.name, None)
         log.info(

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -67,7 +68,10 @@ def test_a_daemon_outlives_its_login_and_is_found_from_the_next(
     try:
         os.close(theirs)
         with os.fdopen(ours, errors="replace") as terminal:
-            assert any("ready: " in line for line in terminal)
+            shown = list(takewhile(lambda line: "Ctrl-C" not in line, terminal))
+        log_file = Path(shown[0].removeprefix("log file: ").strip())
+        assert "ready: " in log_file.read_text()
+        assert not any(" INFO " in line for line in shown)
         shutil.rmtree(session)
 
         invite = command("invite", home=home).stdout.strip()

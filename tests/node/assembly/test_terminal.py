@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
+from pathlib import Path
 
 import pytest
 
-from murmura.node.assembly.terminal import end_lines, first_lines, progress_line
+from murmura.node.assembly.terminal import end_lines, first_lines, progress_line, replaces_log
+from murmura.node.host.config import load
 from murmura.protocols.run import DocumentsSpec
 from murmura.swarm.mode import Progress
 from tests.swarm.tiny import tiny_run
@@ -23,7 +26,7 @@ def test_a_line_says_how_far_it_is_how_good_and_with_whom() -> None:
 
 def test_a_line_says_what_it_waits_for_and_shows_it_as_text() -> None:
     progress = Progress(peers=1, waiting_for="2 more nodes\x1b[2J")
-    assert progress_line(progress, 10.0) == r"alone · waits for 2 more nodes\x1b[2J"
+    assert progress_line(progress, 10.0) == r"alone · waiting for 2 more nodes\x1b[2J"
 
 
 def test_the_end_names_commands_that_work_for_any_name_of_a_run() -> None:
@@ -50,3 +53,26 @@ def test_who_begins_a_run_is_told_to_whom_the_text_goes(
     data = DocumentsSpec(kind="documents", pattern="/letters", sha256="0" * 64)
     run = dataclasses.replace(tiny_run(), data=data)
     assert says in next(first_lines(run, private=private, shared=shared))
+
+
+@pytest.mark.parametrize(
+    ("terminals", "flags", "replaced"),
+    [
+        ({"stdout", "stderr"}, {}, True),
+        ({"stdout"}, {}, False),
+        ({"stderr"}, {}, False),
+        ({"stdout", "stderr"}, {"log_level": "info"}, False),
+        ({"stdout", "stderr"}, {"log_format": "json"}, False),
+    ],
+)
+def test_the_display_replaces_the_log_unless_it_is_redirected_or_configured(
+    terminals: set[str],
+    flags: dict[str, str],
+    replaced: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    effective = load(flags, environ={"HOME": str(tmp_path)})
+    for name in ("stdout", "stderr"):
+        monkeypatch.setattr(getattr(sys, name), "isatty", lambda name=name: name in terminals)
+    assert replaces_log(effective) is replaced

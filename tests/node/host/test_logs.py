@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from murmura.node.host import logs
 from murmura.node.host.logs import RepeatFilter, about, flush_all, set_up, utc_text
 
 log = logging.getLogger("murmura.node.test")
@@ -23,6 +24,8 @@ def root_logger_restored() -> Iterator[None]:
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
+    for added in set(root.handlers) - set(handlers):
+        added.close()
     root.handlers[:], root.level = handlers, level
 
 
@@ -138,3 +141,41 @@ def test_a_closed_terminal_keeps_nothing_from_ending(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(sys, "stdout", Closed())
     flush_all()
+
+
+def test_a_terminal_shows_plain_warnings_and_the_file_has_every_line(tmp_path: Path) -> None:
+    stream = io.StringIO()
+    logs.set_up_terminal(stream)
+    logs.add_file(tmp_path / "node.log")
+    log.info("checkpoint written: version=%d", 3)
+    log.info("healthy again", extra=logs.DISPLAY)
+    log.warning("peer down: peer=%s", "\x1b[2J")
+    log.warning("overfitting", extra=logs.NO_DISPLAY)
+    log.error("service crashed", exc_info=ValueError("broken"))
+    assert stream.getvalue().splitlines() == [
+        "healthy again",
+        r"warning: peer down: peer=\x1b[2J",
+        "error: service crashed (the log has the traceback)",
+    ]
+    written = (tmp_path / "node.log").read_text()
+    assert re.findall(r"Z (\w+) +node.test", written) == [*["INFO"] * 2, *["WARNING"] * 2, "ERROR"]
+    assert "ValueError: broken" in written
+
+
+def test_the_log_file_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logs, "FILE_BYTES_MAX", 1000)
+    logs.set_up_terminal(io.StringIO())
+    logs.add_file(tmp_path / "node.log")
+    for number in range(100):
+        log.error("failure: number=%d", number)
+    assert sum(path.stat().st_size for path in tmp_path.iterdir()) <= 2000
+    assert (tmp_path / "node.log").read_text().endswith("number=99\n")
+
+
+def test_an_unwritable_log_file_does_not_disturb_the_terminal(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    logs.set_up_terminal()
+    logs.add_file(tmp_path / "missing" / "node.log")
+    log.warning("the disk is full")
+    assert capsys.readouterr().err == "warning: the disk is full\n"
