@@ -1,9 +1,9 @@
 """Fine-tune a language model with LoRA and the Trainer, each peer on its own text.
 
-    python finetune.py MODEL_FOLDER TEXT                      starts a run and prints an invite
-    python finetune.py MODEL_FOLDER TEXT --join murmura1...   joins it
+    python finetune.py MODEL TEXT                      starts a run and prints an invite
+    python finetune.py MODEL TEXT --join murmura1...   joins it
 
-MODEL_FOLDER is a directory written by `save_pretrained`, or a model name on the Hugging Face Hub.
+MODEL is a directory written by `save_pretrained`, or a model name on the Hugging Face Hub.
 All peers finish with the same adapter and save it to OUTPUT.
 """
 
@@ -18,7 +18,7 @@ from transformers import AutoModelForCausalLM, AutoTokenizer, Trainer, TrainingA
 import murmura
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("model", metavar="MODEL_FOLDER")
+parser.add_argument("model", metavar="MODEL")
 parser.add_argument("text", metavar="TEXT", type=Path, help="plain text file (never uploaded)")
 parser.add_argument("--join", metavar="INVITE")
 parser.add_argument("--output", default="adapter", help="output directory for the adapter")

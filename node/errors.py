@@ -96,12 +96,12 @@ def file_error(
 
 
 _OUT_OF: Final = {
-    errno.ENOSPC: "make room on that disk",
-    errno.EDQUOT: "make room: the quota there is used up",
-    errno.EMFILE: "close something, or raise the limit of open files (`ulimit -n`)",
-    errno.ENFILE: "close something: this machine has no file descriptors left",
-    errno.ENOMEM: "close something: this machine has no memory left",
-    errno.EAGAIN: "close something: no further process may be started",
+    errno.ENOSPC: "free space on that disk",
+    errno.EDQUOT: "free disk space: the quota is exhausted",
+    errno.EMFILE: "close other programs, or raise the limit of open files (`ulimit -n`)",
+    errno.ENFILE: "close other programs: this machine has no file descriptors left",
+    errno.ENOMEM: "close other programs: this machine has no memory left",
+    errno.EAGAIN: "close other programs: the process limit is reached",
 }
 """What a restart may help against, once somebody has made room."""
 

@@ -130,7 +130,7 @@ class ServiceGroup:
             except* (
                 ProtocolError
             ) as group:  # our own bug, or a peer's fault nobody dropped: both need a look
-                log.exception("service failed by a bug: service=%s", service.name)
+                log.exception("service crashed: service=%s", service.name)
                 member.last_error = _describe(group)
             except* Exception as group:
                 log.warning("service failed: service=%s reason=%s", service.name, _describe(group))

@@ -71,7 +71,7 @@ class Health:
         if min(waited_s, now_s - self._computed_s) <= self.patience_s:
             return None
         what = "no step" if self._step else "no first step"
-        why = f": waits for {facts.waiting_for}" if facts.waiting_for else ""
+        why = f": waiting for {facts.waiting_for}" if facts.waiting_for else ""
         return f"{what} for {waited_s:.0f} s{why}"
 
     @property

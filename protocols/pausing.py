@@ -46,7 +46,7 @@ def hours_from_text(text: str) -> Hours:
     first, first_minutes, last, last_minutes = (int(group or 0) for group in match.groups())
     begin, end = 60 * first + first_minutes, 60 * last + last_minutes
     if max(begin, end) > MINUTES or begin % MINUTES == end % MINUTES:
-        raise ValueError(f"must begin and end at different times of one day, not {text[:40]!r}")
+        raise ValueError(f"must start and end at different times of one day, not {text[:40]!r}")
     return Hours(begin % MINUTES, end)
 
 

@@ -144,7 +144,7 @@ class Drafter:
             and kept_addresses(self.store.folder)
         ):
             raise ConfigError(
-                f"this node stopped at step {step}, and other members may have trained on",
+                f"this node stopped at step {step}, and other members may have continued",
                 f"start it with `murmura run` first, or discard their work with `murmura amend --rewind {step}`",
             )
         size = parameters_file(self.store.folder, weights).stat().st_size if weights else 0

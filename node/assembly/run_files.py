@@ -47,7 +47,7 @@ _PATIENCE_S: Final = 5.0
 """Members that have just started are still reading what they are going to give."""
 _DONORS_MAX: Final = 16
 _WHAT_HELPS: Final = {
-    "model": "pass a local copy with --model FOLDER",
+    "model": "pass a local copy with --model DIR",
     "text": "pass a local copy with --data PATH; members of a public run serve it only with --share-text",
 }
 
@@ -214,7 +214,7 @@ class RunFiles:
 
     def _say(self, problem: str) -> None:
         if problem != self.problem:
-            log.warning("does not train yet: %s", problem)
+            log.warning("not training yet: %s", problem)
         self.problem = problem
 
     # --- for others ---

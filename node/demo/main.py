@@ -112,7 +112,7 @@ def _require_writable(folder: Path, *, make: bool) -> None:
         if make:
             folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise NodeError(f"cannot make {folder}: {error.strerror}") from error
+        raise NodeError(f"cannot create {folder}: {error.strerror}") from error
     if not os.access(folder, os.W_OK | os.X_OK):
         raise NodeError(
             f"the model cannot be written to {folder}",

@@ -144,7 +144,7 @@ class Watch(Generic[ClusterT]):
             code = watched.node.process.poll()
             if code is not None:
                 raise NodeError(
-                    f"node {name} ended by itself with exit code {code}; its log ends:",
+                    f"node {name} exited unexpectedly with exit code {code}; its log ends:",
                     watched.node.tail(),
                 )
             try:

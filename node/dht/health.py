@@ -61,7 +61,7 @@ class DirectoryHealth:
             self._statistics = None
         if (state, reason) != (self.state, self.reason):
             level = logging.DEBUG if state is self.state else logging.INFO
-            log.log(level, "directory: state=%s (%s)", state, reason)
+            log.log(level, "DHT: state=%s (%s)", state, reason)
         if state is not self.state:
             self.since_s = now_s
         self.state, self.reason = state, reason
@@ -135,7 +135,9 @@ def _outcome(greeting: Greeting) -> str:
     if not greeting.answered:
         return "does not serve the DHT, or timed out"
     return (
-        "in one DHT with us" if greeting.sees_us else "responds, but cannot reach this node's DHT"
+        "in the same DHT as this node"
+        if greeting.sees_us
+        else "responds, but cannot reach this node's DHT"
     )
 
 

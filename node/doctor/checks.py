@@ -182,7 +182,7 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
     said = f"{free >> 20} MB are free"
     if taken:
         said += f"; checkpoints take {taken >> 20} MB, of which `murmura checkpoints delete RUN` frees some"
-    return Finding("disk room", free >= wanted, said, hint)
+    return Finding("disk space", free >= wanted, said, hint)
 
 
 def _network(listen: Sequence[str]) -> Finding:

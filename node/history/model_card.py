@@ -88,7 +88,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         name = _literal(row["name"].replace("|", "\N{BROKEN BAR}")) if row["name"] else ""
         yield f"| {name} | `{row['peer_id']}` | {row['accepted']:,} | {row['unconfirmed']:,} |"
     yield (
-        "\nThe figures cover the run up to the export. Accepted work was recorded by other members."
+        "\nThe counts cover the run up to the export. Accepted work was recorded by other members."
         " Unconfirmed work, such as training alone, is self-reported. Members choose their own names."
     )
 

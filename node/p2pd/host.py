@@ -264,7 +264,7 @@ class P2pdHost:
         """
         more = quic_beside(self._options.listen)
         if more and self._process is not None:
-            log.info("listens by QUIC as well: %s", ", ".join(more))
+            log.info("also listening on QUIC: %s", ", ".join(more))
             self._options = dataclasses.replace(
                 self._options, listen=[*self._options.listen, *more]
             )

@@ -218,7 +218,7 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     return (
         f"this run wants to read {pattern!a}, which is not allowed on this node; start it with"
         " `murmura run --data PATH` if you have the text, with `murmura run"
-        " --data-folders FOLDER` to allow runs to name files there, or with `murmura"
+        " --data-folders DIR` to allow runs to name files there, or with `murmura"
         " run --no-train`"
     )
 

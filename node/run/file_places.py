@@ -60,7 +60,7 @@ def who_gets(data: TextSpec, *, private: bool, shared: bool) -> str:
     if not isinstance(data, DocumentsSpec) or not (private or shared):
         more = ", unless this node is started with --share-text or --private"
         more = more if isinstance(data, DocumentsSpec) else ""
-        return f"{how}; each needs a copy of the same text: --data FOLDER{more}"
+        return f"{how}; each needs a copy of the same text: --data PATH{more}"
     if private:
         return f"{how}; anyone with the invite can download the run's text"
     return f"{how}; the run is public, so anyone who finds it can download its text"

@@ -64,7 +64,7 @@ def plans(
     for other in possible:
         wanted = info_of(other.mode).nodes_to_start(other)
         if wanted > nodes:
-            impossible.append(f"{other.mode}: begins with {wanted} machines")
+            impossible.append(f"{other.mode}: needs at least {wanted} machines")
             continue
         parts = rates[other.mode]
         planned.append(plan(other, nodes, parts, alone=alone, upload_bytes_s=upload_bytes_s))

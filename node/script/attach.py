@@ -149,7 +149,7 @@ def attach(
         monitor = ConsistencyMonitor(UnsharedState(model, optimizer, learner.named_parameters()))
         _leave_former(swarm)
         if not swarm_or_invite:  # before anything waits for friends
-            sys.stdout.write(f"friends take part with the invite {swarm.invite}\n")
+            sys.stdout.write(f"other peers can join with the invite {swarm.invite}\n")
             sys.stdout.flush()
         attached = Attachment(swarm, optimizer, learner, monitor, asked=swarm_or_invite)
     except BaseException:

@@ -125,7 +125,9 @@ def trained_by(
                 _ORDINARY,
             )
         if not parameter.is_floating_point():
-            raise ConfigError(f"{tensor} is {parameter.dtype}: only real numbers can be averaged")
+            raise ConfigError(
+                f"{tensor} is {parameter.dtype}: only real-valued parameters can be averaged"
+            )
     averaged = running_statistics(model) if statistics else []
     everything = [*trained, *averaged]
     return Trained(

@@ -32,7 +32,9 @@ class ProgressLine:
             if company.steps_to_average is not None
             else "averaging is asynchronous"
         )
-        _say(f"{_count(company.friends)} with us, {when}" if company.friends else "no other peers")
+        _say(
+            f"{_count(company.friends)} connected, {when}" if company.friends else "no other peers"
+        )
 
     def ended(self, company: Company) -> None:
         """Called when the script has left."""

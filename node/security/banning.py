@@ -69,7 +69,7 @@ class Banning:
         )  # fmt: skip
         if not self._bans.add(ban, now_s):
             return False
-        log.warning("%s: peer=%s reason=%a", "pardoned" if pardoned else "banned", peer, ban.reason)
+        log.warning("%s: peer=%s reason=%a", "unbanned" if pardoned else "banned", peer, ban.reason)
         self._changed.set()
         write_atomically(self._path, bytes(msgpack.packb(encode(self._bans.live(now_s)))))
         return True

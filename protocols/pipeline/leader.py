@@ -68,7 +68,7 @@ LeaderMessage: TypeAlias = (
 class Phase(enum.Enum):
     """Where the leader is with the next record."""
 
-    DEALING = "dealing work"
+    DEALING = "assigning work"
     REDUCING = "reducing gradients"
     PROPOSING = "proposing"
 
@@ -271,7 +271,7 @@ class Leader:
     def waiting_for(self) -> str:
         """Say in a few words what the next record waits for."""
         if self.heard_too_few:
-            return "a majority of the members to be heard"
+            return "a majority of the members to respond"
         if self.phase is Phase.PROPOSING:
             return f"accepts from {len(self._view) - len(self._accepted)} members"
         if self.phase is Phase.REDUCING:
@@ -356,7 +356,7 @@ class Leader:
             return []
         if report.step != self._record.step + 1:
             knows = report.index == self._record.index
-            return [Blame(peer, "counts another step than its record says")] if knows else []
+            return [Blame(peer, "reported a step that does not match its record")] if knows else []
         counted = unpack_ids(report.counted)
         if counted & ~self._members.full:
             return [Blame(peer, "counted microbatches that the step does not have")]
@@ -373,7 +373,7 @@ class Leader:
             # Tallies only grow between fences. A smaller one was overtaken on the way; one that has something else instead is false.
             if not counted & ~unpack_ids(before.counted):
                 return []
-            return self._dispute(now_s, member, "takes back what it said it had counted")
+            return self._dispute(now_s, member, "retracted microbatches that it had reported")
         self._members.take_report(member, report)
         self._stall.counted(now_s, self._needed().bit_count())
         effects: list[Effect] = []

@@ -218,13 +218,17 @@ class Ledger:
         """
         assert self.record is not None
         if ids & ~unpack_ids(grant.ids):
-            return Refusal("bad-request", "that is not in the lease")
+            return Refusal("bad-request", "the lease does not cover these microbatches")
         if grant.lead in self._leads:
             return None
         if grant.generation >= first_generation(self.record.index, self._promised.round):
             # Dealt since, perhaps by a leader that we have not heard of yet.
-            return Refusal("step-ahead", "the leader of that lease is not known here yet", 0.05)
-        return Refusal("overtaken", "the leader of that lease leads no more, and never did here")
+            return Refusal(
+                "step-ahead", "the lease is from a leader that this node does not know yet", 0.05
+            )
+        return Refusal(
+            "overtaken", "the lease is from a former leader that this node never followed"
+        )
 
     def start(self) -> list[Effect]:
         """Return the effects of having been created; call once."""
@@ -488,7 +492,7 @@ class Ledger:
                 return effects
             if self.me in record.let_go:
                 return [*effects, *self._expel("left", let_go=True)]
-            return [*effects, *self._expel("the other members went on without this node")]
+            return [*effects, *self._expel("the other members continued without this node")]
         admitted = before is None or before.stage != member.stage
         effects += self._open_tally(record, member, admitted=admitted)
         joined = self.view.newcomers(member.stage, record.index)
@@ -654,7 +658,7 @@ class Ledger:
 
     def _prepare(self, peer: PeerID, message: Prepare) -> list[Effect]:
         if message.ballot.peer != peer:
-            return [Blame(peer, "asked for a promise to somebody else's ballot")]
+            return [Blame(peer, "asked for a promise for another peer's ballot")]
         if message.ballot < self._promised:
             return [Send(peer, Refused(message.index, message.ballot, self._promised, "promised"))]
         self._follow(message.ballot)
@@ -709,7 +713,7 @@ class Ledger:
         """Check that our own part of a step is as we counted it, and that we could apply it."""
         assert self.member is not None
         if record.counted.get(self.me, 0) != self.tally.counted:
-            return "this member has counted something else"
+            return "this member has counted other microbatches"
         if not self._holds_gradient_of(record, self.member.stage):
             return "this member has not reduced that step"
         return None

@@ -47,16 +47,20 @@ class Muster:
         """Say who is missing for a decision, and the way out."""
         away = self._away(self.members)
         mute = len(self.members) - len(away) - len([p for p in self.voting if p in self.members])
-        unreadable = f", {mute} cannot read what they have voted" if mute else ""
+        unreadable = f", {mute} cannot read their vote files" if mute else ""
         return (
-            f"no majority is back: {len(away)} of {len(self.members)} members are missing{unreadable};"
-            f" `murmura run --new-epoch` goes on without them{_named(away)}"
+            f"no majority: {len(away)} of {len(self.members)} members are missing{unreadable};"
+            f" `murmura run --new-epoch` resumes without them{_named(away)}"
         )
 
     def no_stages(self, lacking: str) -> str:
         """Say who may have what is lacking."""
         away = self._away({*self.members, *self.others})
-        return f"{lacking}; still away{_named(away)}" if away else f"{lacking}, and all are back"
+        return (
+            f"{lacking}; still missing{_named(away)}"
+            if away
+            else f"{lacking}, and no member is missing"
+        )
 
     def _away(self, wanted: Collection[PeerID] | View) -> list[PeerID]:
         return sorted(peer for peer in wanted if peer not in self.present)

@@ -149,7 +149,7 @@ class Restart:
     ) -> None:
         self.me = me
         self.phase = Phase.WAITING
-        self.waiting_because = "back from the disk, looking for the others"
+        self.waiting_because = "restarted from a checkpoint, looking for the other members"
         self._incarnation = incarnation
         self._settings = settings
         self._rng = rng
@@ -278,7 +278,7 @@ class Restart:
         self.phase = Phase.JOINING
         self._told_by = told_by
         self._join_until_s = now_s + _JOIN_SILENCES * self._settings.silence_s
-        self.waiting_because = "the run goes on: joining it as a newcomer"
+        self.waiting_because = "the run is in progress: joining it as a new peer"
 
     def _ends(self, peer: PeerID, record: Record) -> bool:
         """Tell whether our history ends because another one goes on, which is longer."""
@@ -351,9 +351,9 @@ class Restart:
     def _why_not(self, record: Record) -> str | None:
         newest = self._newest
         if (record.epoch, record.forks) != (newest.epoch + 1, newest.forks):
-            return "it is not of the next epoch of this history"
+            return "it is not of the next term of this history"
         if record.commits_step or not record.members:
-            return "it is not the first of an epoch"
+            return "it is not the first record of a term"
         return shape_problem(record, stages=self._settings.stages)
 
     def _write(self, vote: Vote, reply: Tell) -> list[Effect]:
@@ -504,7 +504,7 @@ class Restart:
         if plan is None:
             self.waiting_because = muster.no_stages(self.waiting_because)
         elif muster.is_quorum and self.me not in self.members:
-            self.waiting_because = "those who left last agree on how the run goes on"
+            self.waiting_because = "the last members to agree on where to resume"
         elif not (muster.is_quorum or self._new_term):
             self.waiting_because = muster.no_majority()
         else:
@@ -530,7 +530,7 @@ class Restart:
         silence_s = self._settings.silence_s
         due_s = self._last_came_s + muster.patience_silences(newer=plan.newer) * silence_s
         due_s = max(due_s, self._not_before_s) + rank * silence_s
-        self.waiting_because = f"agreeing with the others to go on from step {plan.step}"
+        self.waiting_because = f"agreeing with the others to resume from step {plan.step}"
         if now_s < due_s:
             return []
         if not muster.is_quorum:
@@ -578,12 +578,12 @@ class Restart:
                 return _Plan(key[1], holders, newer=key != max(by_step))
         newest = max(by_step, default=None)
         if newest is None:
-            self.waiting_because = "no checkpoint of this history is on the disks of who is back"
+            self.waiting_because = "no returning member has a checkpoint of this history"
         else:
             there = {offer.stage for offer in by_step[newest].values()}
             absent = [stage for stage in range(self._settings.stages) if stage not in there]
             self.waiting_because = (
-                f"no step is complete: of step {newest[1]} nobody who is back has stages {absent}"
+                f"no step is complete: of step {newest[1]} no returning member has stages {absent}"
             )
         return None
 

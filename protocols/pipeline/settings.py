@@ -18,7 +18,7 @@ Activations: TypeAlias = Literal["exact", "bfloat16", "int8"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineSpec:
-    """The table as it is written. What follows from it and from `[training]` is a `Pipeline`."""
+    """Pipeline parallelism over replicated stages (SWARM, arXiv:2301.11913)."""
 
     SHARES_STEPS: ClassVar[bool] = True
     CAN_START: ClassVar[bool] = True
@@ -31,27 +31,28 @@ class PipelineSpec:
     )
 
     stages: Annotated[int, Range(1, 1024)] = 3
+    """Number of stages, each a contiguous group of layers."""
     microbatches: Annotated[int, Range(1, 65536)] = 16
-    """Per optimizer step, over all trainers; `training.batch` is cut in so many equal parts."""
+    """Microbatches per optimizer step (gradient accumulation), across all trainers. Must divide `training.batch`."""
     replicas_to_start: Annotated[int, Range(1, 1024)] = 1
-    """Every stage has so many replicas before the first step; afterwards one is enough to go on."""
+    """Replicas per stage required before the first step. After that, one is enough."""
     activations: Activations = "exact"
-    """How activations, and their gradients, travel between stages: as they are, or in half or a quarter of the bytes of float32."""
+    """Quantization of activations and their gradients on the wire: none, or half or a quarter of the bandwidth of float32."""
     direct: bool = False
-    """Stages fetch them from each other, not through the node whose microbatch it is: four transfers instead of nine with three
-    stages, and nobody's line carries those of all of them."""
+    """Stages exchange activations and gradients directly, so that they bypass the trainer's link. With three stages, a
+    microbatch takes four transfers instead of nine."""
     rebalance_s: Annotated[float, Range(0.0, 86400.0)] = 0.0
-    """Members move from stages that are fast to those that hold the run up, each stage once in so many seconds; 0 is never."""
+    """Members move from fast stages to the bottleneck. This is the minimum interval between changes to a stage; 0 disables rebalancing."""
     layers: Annotated[tuple[Annotated[int, Range(1, 1024)], ...], Size(0, 1024)] = ()
     """Layers in each stage; empty balances the computation. If set, nodes tell the leader which stages fit their memory."""
     weights_sha256: Annotated[str, Size(0, 64)] = ""
     """Hash of the weight files' chunk hashes. If set, a node downloads and verifies only its own stage."""
 
     def check_run(self, run: RunSpec) -> None:
-        """Refuse a model that cannot be cut like this, and samples that cannot be dealt out evenly."""
+        """Reject a model that cannot be split this way, and batches that do not divide into microbatches."""
         model = run.model
         if not isinstance(model, LayeredModelSpec):
-            raise SchemaError("model.kind", f"a pipeline cannot cut {model.kind!r} in stages")
+            raise SchemaError("model.kind", f"a pipeline cannot split {model.kind!r} into stages")
         if isinstance(model, HuggingFaceSpec) and model.tied:
             raise SchemaError(
                 "model.tied",
@@ -124,7 +125,7 @@ class Pipeline:
 
 
 def pipeline_of(run: RunSpec) -> Pipeline:
-    """Work out the numbers of a pipeline run. Raises TypeError for a run of another mode."""
+    """Derive the sizes of a pipeline run. Raises TypeError for a run of another mode."""
     table, training = run.settings(PipelineSpec), run.training
     model, data, optimizer = run.model, run.data, run.optimizer
     assert isinstance(model, LayeredModelSpec)

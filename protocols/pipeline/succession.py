@@ -28,7 +28,7 @@ def successor_verdict(
     if record.index != ours.index + 1 or record.previous != digest:
         return "the record does not follow ours"
     if (record.epoch, record.forks, record.began) != (ours.epoch, ours.forks, ours.began):
-        return "the epoch is another one"
+        return "the record is of another term"
     if record.step != ours.step + (1 if record.commits_step else 0):
         return "the step does not follow ours"
     if digest not in record.verdicts:

@@ -94,7 +94,7 @@ class Tally:
             return Work.RECOMPUTE
         floor = self._floors.get(microbatch)
         if floor is not None and attempt <= floor:
-            return Refusal("overtaken", f"microbatch {microbatch} has been tried again since")
+            return Refusal("overtaken", f"microbatch {microbatch} has a later attempt")
         self._floors[microbatch] = (
             attempt  # also of what is refused below: a late copy must not count
         )

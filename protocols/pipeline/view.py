@@ -253,7 +253,7 @@ def coverage_problem(record: Record, view: View, *, microbatches: int, stages: i
     for tally in record.tallies:
         member = view.find(tally.peer)
         if member is None or tally.peer in seen:
-            return f"peer {tally.peer} is no member, or is listed twice"
+            return f"peer {tally.peer} is not a member, or is listed twice"
         seen.add(tally.peer)
         counted = unpack_ids(tally.counted)
         if counted & covered[member.stage]:
@@ -291,13 +291,13 @@ def shape_problem(record: Record, *, stages: int) -> str | None:
         if member.stage >= stages:
             return f"there is no stage {member.stage}"
         if member.since > record.index:
-            return f"peer {member.peer} is a member since a record to come"
+            return f"peer {member.peer} is admitted by a future record"
     if any(peer in record.view for peer in record.let_go):
-        return "a member is let go and stays"
+        return "a member is both released and listed"
     if record.members and record.lead not in record.view:
-        return "the leader is no member"
+        return "the leader is not a member"
     if record.commits_step and len(record.stages) != stages:
-        return "a step is committed by all stages"
+        return "a step must be committed by all stages"
     return _forks_problem(record)
 
 
@@ -332,10 +332,10 @@ def is_overtaken(newest: Record, term: int, step: int) -> bool:
 def _forks_problem(record: Record) -> str | None:
     terms = [fork.epoch for fork in record.forks]
     if terms != sorted(set(terms)):
-        return "its operators' epochs are not in order"
+        return "its forced terms are not in order"
     if any(fork.after >= fork.epoch for fork in record.forks):
-        return "an operator's epoch goes on from a later one"
+        return "a forced term resumes from a later one"
     newest = terms[-1] if terms else 0
     if history_of(record.epoch) != history_of(newest) or record.epoch < newest:
-        return "its epoch is of another history than it says"
+        return "its term does not match its history"
     return None

@@ -44,7 +44,7 @@ def list_untrusted(raw: bytes, sha256: str) -> tuple[NamedFile, ...]:
     for line in raw.decode("utf-8", "replace").splitlines():
         match = _LINE.fullmatch(line)
         if match is None or int(match[2]) > FILE_BYTES_MAX:
-            raise RemoteProtocolError(f"a list of files has the line {line[:80]!a}")
+            raise RemoteProtocolError(f"a list of files has the invalid entry {line[:80]!a}")
         found.append(NamedFile(match[3], int(match[2]), match[1]))
     if len({file.name.lower() for file in found}) != len(found):
         raise RemoteProtocolError("a list of files names one twice")

@@ -214,7 +214,7 @@ class Audit:
                 del self._early[next(iter(self._early))]
             return []
         if peer not in place.agreed.members:
-            return [Blame(peer, "speaks of an exchange that it was not in")]
+            return [Blame(peer, "refers to an exchange that it was not in")]
         sender = place.agreed.members.index(peer)
         match message:
             case Reveal():
@@ -232,7 +232,7 @@ class Audit:
             return []
         hidden = place.agreed.committed[sender].commitment.secret
         if digest(reveal.secret) != hidden or len(reveal.words) != len(members):
-            return [Blame(members[sender], "reveals what it has not committed to")]
+            return [Blame(members[sender], "reveals data that does not match its commitment")]
         place.secrets[sender] = reveal.secret
         effects: Effects = []
         for peer, ours, theirs in zip(members, known, reveal.words, strict=True):
@@ -365,13 +365,13 @@ class Audit:
         if sender not in place.judges:
             return []
         if accused >= len(members) or accused == sender:
-            return [Blame(members[sender], "accuses nobody")]
+            return [Blame(members[sender], "sent an accusation against itself or a non-member")]
         said = place.reveal.words[accused].said
         if accusation.said != said:
             return []  # the accused has signed two commitments: the secrets come with the proof
         word = Word(digest(accusation.chunk), accusation.signature)
         if not is_signed(word, members[sender], self._run, charge_matter(said), self._verify):
-            return [Blame(members[sender], "accuses without signing it")]
+            return [Blame(members[sender], "sent an unsigned accusation")]
         case = self._case(now_s, place, accused)
         case.accusations.setdefault(sender, accusation)
         if place.own in place.judges - case.verdicts.keys():
@@ -387,7 +387,7 @@ class Audit:
         if sender not in place.judges:
             return []
         if accused >= len(members) or (accused == sender and verdict.guilty):
-            return [Blame(members[sender], "judges nobody")]
+            return [Blame(members[sender], "sent a verdict against itself or a non-member")]
         said = place.reveal.words[accused].said
         case = self._case(now_s, place, accused)
         known = case.verdicts.get(sender)
@@ -395,7 +395,7 @@ class Audit:
             return []
         matter, word = verdict_matter(said), _word_of(verdict)
         if not is_signed(word, members[sender], self._run, matter, self._verify):
-            return [Blame(members[sender], "judges without signing it")]
+            return [Blame(members[sender], "sent an unsigned verdict")]
         if known is not None:
             return [Found(Contradiction(members[sender], matter, _word_of(known), word))]
         case.verdicts[sender] = verdict

@@ -169,7 +169,7 @@ def _text_of(
         else:
             text = _decoded(path, form, encodings_of(head, encoding), wanted, most)
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-        raise UnreadableError("is damaged or cut off") from error
+        raise UnreadableError("is damaged or truncated") from error
     except OSError as error:
         raise UnreadableError(f"cannot be read: {error.strerror or error}") from error
     if not text.strip(b"\0\n\t "):

@@ -58,7 +58,7 @@ def read_images(path: Path, *, sha256: str | None = None) -> Images:
         raise DataError(f"{path} is not an .npz file, or is damaged") from error
     except ValueError as error:  # numpy's word for pickled objects and for broken headers
         raise DataError(
-            f"{path} has an array that is not plain numbers (objects are never loaded): {error}"
+            f"{path} has a non-numeric array (objects are never loaded): {error}"
         ) from error
 
 
@@ -85,12 +85,12 @@ def checked(x: npt.NDArray[Any], y: npt.NDArray[Any], where: str) -> Images:
             f"{where}: y must be ({x.shape[0]},), a label for each image, not {y.shape}"
         )
     if not np.issubdtype(y.dtype, np.integer):
-        raise DataError(f"{where}: y must be whole numbers, not {y.dtype}")
+        raise DataError(f"{where}: y must be integers, not {y.dtype}")
     labels = np.unique(y)
     classes = len(labels)
     if labels[0] != 0 or int(labels[-1]) != classes - 1:
         raise DataError(
-            f"{where}: labels must be 0 to K - 1 with each of them there; there are {classes}, "
+            f"{where}: labels must be 0 to K - 1 with none missing; there are {classes}, "
             f"from {labels[0]} to {labels[-1]}"
         )
     return Images(x if x.ndim == 4 else x[..., None], y.astype(np.int64), classes)

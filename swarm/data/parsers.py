@@ -172,7 +172,7 @@ def _check_archive(file: BinaryIO) -> None:
     end = file.read((1 << 16) + 22)
     at = end.rfind(b"PK\5\6")
     if at < 0 or len(end) < at + 22:
-        raise UnreadableError("is damaged or cut off")
+        raise UnreadableError("is damaged or truncated")
     if struct.unpack_from("<L", end, at + 12)[0] > _ARCHIVE_LIST_MAX:
         raise UnreadableError("is not a Word document: it has too many parts")
     file.seek(0)

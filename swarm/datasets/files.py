@@ -59,7 +59,7 @@ def read_file(
                 else:
                     yield from (csv_rows if form == "csv" else json_rows)(stream, layouts)
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-        raise UnreadableError("is damaged or cut off") from error
+        raise UnreadableError("is damaged or truncated") from error
     except OSError as error:
         raise UnreadableError(f"cannot be read: {error.strerror or error}") from error
 

@@ -39,7 +39,7 @@ class Scanner:
         """Consume this character."""
         if (found := self.peek()) != character:
             raise self._invalid(
-                f"has {found!r} instead of {character!r}" if found else "is cut off"
+                f"has {found!r} instead of {character!r}" if found else "is truncated"
             )
         self._at += 1
 
@@ -65,7 +65,7 @@ class Scanner:
                 if (unterminated or self._is_near_end(error.pos)) and self._fill():
                     continue
                 if unterminated or not self._text[error.pos :].strip():
-                    raise self._invalid("is cut off") from error
+                    raise self._invalid("is truncated") from error
                 raise self._invalid(self._cause(error)) from error
             except (ValueError, RecursionError) as error:
                 raise self._invalid("is nested too deeply or has too long a number") from error
@@ -76,7 +76,7 @@ class Scanner:
     def _cause(self, error: json.JSONDecodeError) -> str:
         below = self._text.count("\n", self._at, error.pos)
         if not below and self._text[error.pos] == "\n":
-            return "is cut off, or has a line break inside a string"
+            return "is truncated, or has a line break inside a string"
         where = (
             f"starts a value that fails in line {self.line + below}" if below else "has an error"
         )

@@ -58,7 +58,7 @@ def parse_line(line: bytes, source: str = "") -> Record:
     if len(line) > LINE_BYTES_MAX:
         raise ValueError(f"more than {LINE_BYTES_MAX >> 20} MiB")
     if not line.endswith(b"\n"):
-        raise ValueError("cut off")
+        raise ValueError("truncated")
     data = _object(line.decode(), "the line")
     validation = decode(bool, data.pop("validation", False), "validation")
     if "text" in data:

@@ -43,7 +43,7 @@ class Table:
     def __post_init__(self) -> None:
         for before, after in zip(self.slots, self.slots[1:], strict=False):
             if before.end != after.start:
-                raise ValueError(f"{after.name} does not begin where {before.name} ends")
+                raise ValueError(f"{after.name} does not start where {before.name} ends")
         if not self.slots or any(slot.size == 0 for slot in self.slots):
             raise ValueError("a model has at least one tensor, and none is empty")
         bounds = tuple((slot.start - self.start, slot.end - self.start) for slot in self.slots)

@@ -92,7 +92,7 @@ class Handing:
     def give(self, peer: PeerID, call: FetchCall) -> Answer:
         """Answer a neighbour. Raises Refusal."""
         if not self._is_member(peer):
-            raise Refusal("bad-request", "only members fetch what a stage has made")
+            raise Refusal("bad-request", "only members may fetch a stage's tensors")
         parcel = self._parcels.get((call.trainer, call.step, call.microbatch, call.made))
         if parcel is None:
             raise Refusal("not-here", f"this node has no {call.made} of that microbatch")
@@ -108,7 +108,7 @@ class Handing:
         if call.gradient_at is not None:
             gradient = await self._fetch(trainer, call, call.gradient_at, "gradient")
             if gradient is None:
-                raise Refusal("gradient-gone", "the next stage does not give the gradient")
+                raise Refusal("gradient-gone", "the next stage did not supply the gradient")
             fetched["output gradient"] = gradient
         return Gathered(sent, fetched)
 
@@ -121,7 +121,7 @@ class Handing:
                 return Fetched(self._me, kept)
         found = await self._fetch(trainer, call, source, "output")
         if found is None:
-            raise Refusal("input-gone", "the stage before does not give its output")
+            raise Refusal("input-gone", "the previous stage did not supply its output")
         if work.kind == "forward":
             self.keep(trainer, work, "input", found.parcel)
         return found
@@ -132,7 +132,7 @@ class Handing:
             if fetched.giver == error.peer:
                 self._caller.guard.fault(fetched.giver, error)
                 gone: ErrorCode = "input-gone" if what == "input" else "gradient-gone"
-                raise Refusal(gone, "a neighbour of this stage gave a bad tensor") from error
+                raise Refusal(gone, "an adjacent stage sent an invalid tensor") from error
 
     async def _fetch(
         self, trainer: PeerID, call: HandedCall, source: PeerID, made: Made
@@ -149,7 +149,7 @@ class Handing:
                 source, STAGE_SERVICE, encode(wanted), deadline_s=call.patience_s
             )
         except CALL_FAILURES as error:
-            log.info("not fetched: made=%s peer=%s reason=%s", made, source, error)
+            log.info("tensor not fetched: made=%s peer=%s reason=%s", made, source, error)
             return None
         return Fetched(source, tuple(answer.tensors))
 

@@ -103,7 +103,7 @@ class HostedStage(HostedModule):
         if self.kept.room_bytes:
             self.kept.room_bytes = self.kept.used_bytes // 2
             self.kept.clear()
-            log.warning("out of memory, keeping less: bytes=%d", self.kept.room_bytes)
+            log.warning("out of memory, caching fewer activations: bytes=%d", self.kept.room_bytes)
         elif (rows := self._rows_max or pipeline_of(self.run).sequences) > 1:
             self._rows_max = rows // 2
             log.warning("out of memory: samples_at_once=%d device=%s", rows // 2, self.device)

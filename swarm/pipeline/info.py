@@ -44,7 +44,7 @@ def check_data(run: RunSpec, path: str) -> str:
 
         check_cut(Path(run.model.folder))
         unit = "tokens"
-    return f"{token_count(text)} {unit}, hash {sha256[:8]} as the run names it"
+    return f"{token_count(text)} {unit}, hash {sha256[:8]} matches the run"
 
 
 def last_members(folder: Path) -> frozenset[PeerID]:
@@ -68,10 +68,10 @@ def waits_for(section: Mapping[str, Any]) -> str:
     if not section.get("member"):
         return ""
     if section.get("asked_to_stay"):
-        return f"nobody else holds the state of stage {section['stage']}; the others cannot go on without it: waiting for one of them to fetch it"
+        return f"this is the last replica of stage {section['stage']}, and the run cannot continue without it: waiting for another node to fetch it"
     reason = section.get("waiting_for")
-    return "waiting for the members to let this node go" + (
-        f", and these for {reason}" if reason else ""
+    return "waiting for the members to release this node" + (
+        f"; they are waiting for {reason}" if reason else ""
     )
 
 
@@ -83,7 +83,7 @@ def nodes_to_start(run: RunSpec) -> int:
 
 INFO: Final = ModeInfo(
     name=MODE,
-    summary="a model cut in stages, each held by several peers; all share every optimizer step (SWARM)",
+    summary="a model split into replicated stages; all peers share every optimizer step (SWARM)",
     build="murmura.swarm.pipeline.mode:PipelineMode",
     stepping=lambda run: "shared",
     shown=(
@@ -93,27 +93,27 @@ INFO: Final = ModeInfo(
     takes_device=True,
     measure="murmura.swarm.pipeline.measure:measure",
     metrics=(
-        Metric(key="tokens_per_second", help="Tokens that the whole run trains on."),
+        Metric(key="tokens_per_second", help="Training throughput of the whole run."),
         Metric(
             key="members_by_stage",
             name="stage_members",
             label=("stage", ""),
-            help="Members that hold a stage; without one nothing goes on.",
+            help="Replicas of a stage; training waits at 0.",
         ),
         Metric(key="leading", help="1 while this node leads the run."),
-        Metric(key="microbatches_in_flight", help="Microbatches that this node drives."),
+        Metric(key="microbatches_in_flight", help="Microbatches in flight at this node's trainer."),
         Metric(key="microbatches_counted", counts=True, help="Microbatches counted here."),
-        Metric(key="calls_served", counts=True, help="Calls of trainers that were computed."),
-        Metric(key="calls_refused", counts=True, help="Calls of trainers that were turned away."),
+        Metric(key="calls_served", counts=True, help="Trainer calls served."),
+        Metric(key="calls_refused", counts=True, help="Trainer calls refused."),
         Metric(
             key="microbatches_per_second_alone",
-            help="Microbatches that this node could do at its stage, as measured.",
+            help="Measured capacity of this node at its stage.",
         ),
-        Metric(key="queue", name="queue_tasks", help="Tasks that wait for the compute thread."),
+        Metric(key="queue", name="queue_tasks", help="Tasks queued for the compute thread."),
         Metric(
             key="compute_busy_seconds",
             counts=True,
-            help="Time in which it computed.",
+            help="Busy time of the compute thread.",
             unit=Unit.SECONDS,
         ),
         Metric(
@@ -121,11 +121,11 @@ INFO: Final = ModeInfo(
             help="Activations held for microbatches in flight.",
             unit=Unit.BYTES,
         ),
-        Metric(key="expulsions", counts=True, help="Times that this node was put out of the run."),
+        Metric(key="expulsions", counts=True, help="Evictions of this node from the run."),
         Metric(
             key="members_found_false",
             counts=True,
-            help="Members put out of the run, by this node as its leader, for what they computed.",
+            help="Members that this node, as the leader, evicted for wrong results.",
         ),
         Metric(
             key="state_fetched_bytes",

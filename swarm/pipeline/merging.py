@@ -29,10 +29,9 @@ class HistoryEndsError(Exception):
 
     def __init__(self, ours: Record, theirs: Record) -> None:
         super().__init__(
-            f"another history of this run was met, and it stays: epoch {shown(theirs.epoch)} at step {theirs.step}. The one of"
-            f" this node, epoch {shown(ours.epoch)} at step {ours.step}, ends here, and this node joins the other as a newcomer."
-            " Two operators have said --new-epoch, or one while a majority still ran. The checkpoints of what ends are"
-            " kept aside"
+            f"the run has forked, and the other history wins: term {shown(theirs.epoch)} at step {theirs.step}."
+            f" This node abandons term {shown(ours.epoch)} at step {ours.step}, sets its checkpoints aside and rejoins as a"
+            " new peer. Two operators used --new-epoch, or one did while a majority was still running"
         )
         self.ours = ours
         self.theirs = theirs
@@ -91,8 +90,8 @@ class Merging:
             return
         self._met.add(history)
         log.warning(
-            "another history of this run was met, and the one here stays: epoch %s at step %d here, epoch %s at step %d there."
-            " Its nodes join this one as newcomers",
+            "the run has forked, and this node's history wins: term %s at step %d here, term %s at step %d there."
+            " The other side's nodes rejoin as new peers",
             shown(ours.epoch), ours.step, shown(theirs.epoch), theirs.step,
         )  # fmt: skip
 

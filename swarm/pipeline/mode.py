@@ -214,11 +214,11 @@ class PipelineMode:
         for part in self.parts():
             await self._context.keeper.offer(part, resources.compute, last=True)
         if await self._from_disk() is None:
-            log.warning("this run cannot go on as it is, and nothing is on the disk here")
+            log.warning("the run must roll back, but this node has no checkpoint")
             await trio.sleep_forever()
         self._goes_back = True
         raise LostMajorityError(
-            "this run cannot go on as it is: back to the disk, to agree with the others"
+            "the run cannot continue: rolling back to a checkpoint that the members agree on"
         )
 
     async def drain(self, deadline_s: float) -> None:
@@ -335,7 +335,7 @@ class PipelineMode:
         """Write the whole model, gathering stages from peers."""
         peer, resources = self._peer, self._resources
         if peer is None or resources is None:
-            raise ExportRefusedError("this node has not begun to train yet")
+            raise ExportRefusedError("this node has not started training yet")
         merge, dtype = bool(options.get("merged")), str(options.get("dtype", ""))
         try:
             if options.get("best"):
@@ -361,7 +361,7 @@ class PipelineMode:
     @property
     def _start_problem(self) -> str:
         problem = self._initial.problem if self._initial is not None else ""
-        return problem and f"the checkpoint that the run begins from: {problem}"
+        return problem and f"the run's initial checkpoint: {problem}"
 
     @property
     def _vote_problem(self) -> str:
@@ -428,7 +428,7 @@ class PipelineMode:
             return await keeper.load(found.checkpoints[claim.root], None)
 
         claims = found.disk.claims
-        log.info("back with checkpoints: newest_step=%s", claims[0].step if claims else None)
+        log.info("found checkpoints: newest_step=%s", claims[0].step if claims else None)
         self._came_with = found.disk.newest
         return RestartOptions(
             found=found,
@@ -481,7 +481,7 @@ class PipelineMode:
         except DataError as error:
             self._data_problem = str(error)
             self._final.pending = False
-            log.error("does not train: %s", error)
+            log.error("not training: %s", error)
             return
         if isinstance(dataset, ExampleSampler):
             self._tokens_per_sample = dataset.mean_length
@@ -555,10 +555,10 @@ class PipelineMode:
         self._journal.put_aside()
         self._steps_lately.clear()
         self._gave_up = (
-            f"epoch {shown(came_with.epoch)} at step {came_with.step}, for epoch {shown(record.epoch)} at step {record.step};"
+            f"term {shown(came_with.epoch)} at step {came_with.step}, for term {shown(record.epoch)} at step {record.step};"
             f" its checkpoints are in {where}"
         )
-        log.warning("joined another history of the run, and gave up %s", self._gave_up)
+        log.warning("joined another history of the run, and abandoned %s", self._gave_up)
 
     def _write_down(self, record: Record) -> None:
         """Keep a record in the journal. Training does not need it: on a full disk it goes on and says so."""

@@ -439,7 +439,7 @@ class PipelinePeer:
     async def answer_start(self, incoming: Incoming) -> Answer:
         """Answer one call of the `start` service."""
         if self.initial is None:
-            raise Refusal("not-here", "this run begins at step 0")
+            raise Refusal("not-here", "this run starts at step 0")
         return await self.initial.answer(incoming)
 
     def knows(self, peer: PeerID) -> bool:
@@ -456,11 +456,11 @@ class PipelinePeer:
         what = self.state.diverged or (self.host.diverged if self.host is not None else "")
         if not what and not self.shell.diverged:
             return ""
-        what = what or "a stage says that its results are too large"
+        what = what or "a stage reports an overflow"
         step = self._last.step if self._last is not None else 0
         return (
-            f"the numbers have diverged in step {step + 1} ({what}): the run stands still, and nobody is to blame. The last"
-            " good state is kept, `murmura export PATH` writes it; a lower learning rate or a clip_norm may help"
+            f"training has diverged in step {step + 1} ({what}) and is halted; no peer is at fault."
+            " `murmura export PATH` writes the last finite state; a lower learning rate or a clip_norm may help"
         )
 
     def counts_on(self, peer: PeerID) -> bool:
@@ -601,7 +601,7 @@ class PipelinePeer:
         if tensors is not None:
             holds = await self.state.resume(claim.stage, tensors, record.epoch)
         log.warning(
-            "epoch %s begins: step=%d members=%d",
+            "term %s started: step=%d members=%d",
             shown(record.epoch),
             record.step,
             len(record.members),
@@ -673,7 +673,7 @@ class PipelinePeer:
         )
         self.hooks.record_learned(record)
         if self._observer:
-            self.hooks.serving("trains, hosts no stage")
+            self.hooks.serving("training without hosting a stage")
         self.feed(
             RecordLearned(trio.current_time(), record, self.ledger.leader_peer or record.lead)
         )

@@ -68,7 +68,7 @@ class ReductionFailedError(Exception):
     """The exchange cannot be finished because of one peer."""
 
     def __init__(self, peer: PeerID, reason: str) -> None:
-        super().__init__(f"reducing failed at peer {peer.short}: {reason}")
+        super().__init__(f"all-reduce failed at peer {peer.short}: {reason}")
         self.peer = peer
 
 
@@ -297,7 +297,7 @@ class Reduction:
                 if part is not None:
                     return Answer(None, (to_wire(part),))
                 await self._changed.wait()
-        raise Refusal("busy", "this member has not begun that reduction", _NOT_BEGUN_S)
+        raise Refusal("busy", "this member has not started that reduction", _NOT_BEGUN_S)
 
     def _part_now(self, call: PartCall, peer: PeerID) -> Tensor | None:
         """Return what is asked for, or None while it is not there yet. Raises Refusal."""

@@ -147,9 +147,9 @@ def _kept(path: Path, run: RunID) -> tuple[Kept, str]:
         return read_vote(path, run), ""
     except FileRefusedError as refused:
         problem = (
-            f"what this node has voted cannot be used ({path}: {refused}), so it does not vote on how the run goes on: two"
-            " votes of one node could make two histories. It goes on with the others when they have agreed, and votes again"
-            " after that. If they wait for a majority that cannot come, `murmura run --new-epoch` on one of them goes on"
+            f"the vote file cannot be used ({path}: {refused}), so this node abstains: voting twice could fork the run."
+            " It follows the others once they agree on where to resume, and then votes again. If they cannot reach a"
+            " majority without it, run `murmura run --new-epoch` on one of them"
         )
         log.error("%s", problem)
         return Kept(), problem
@@ -285,12 +285,12 @@ class Restarting:
                 self._send.send_nowait(effect)
             case NoteTerm(record):
                 term = shown(record.epoch)
-                log.warning("epoch %s began without this node: step=%d", term, record.step)
+                log.warning("term %s started without this node: step=%d", term, record.step)
                 self._note(record)
             case Begin(record, offer):
                 self._begin(record, offer)
             case Join(wanted):
-                log.info("joins the run that goes on" if wanted else "not let in: waits again")
+                log.info("joining the run in progress" if wanted else "not admitted: waiting again")
 
     async def _write_what_is_due(self) -> None:
         async for what in self._writes:

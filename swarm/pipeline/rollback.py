@@ -56,7 +56,9 @@ class Rollback:
             if record is None or self._member.draining:
                 continue
             if self._lost.are_due(trio.current_time(), record, lost):
-                log.warning("nobody has the state of stages %s: all go back to their disks", lost)
+                log.warning(
+                    "no member has the state of stages %s: rolling back to a checkpoint", lost
+                )
                 await self._leader_back(record)
 
     async def _leader_back(self, record: Record) -> None:
@@ -75,7 +77,7 @@ class Rollback:
             case GoBack(index) if peer == self._member.ledger.leader_peer:
                 if index >= record.index and not self._member.draining:
                     log.warning(
-                        "the leader tells all to go back to their disks: lead=%s", peer.short
+                        "the leader requests a rollback to a checkpoint: lead=%s", peer.short
                     )
                     self.due.set()
             case _:

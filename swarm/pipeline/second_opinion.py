@@ -132,7 +132,7 @@ class SecondOpinion:
             try:
                 self._to_do.send_nowait(answered)
             except trio.WouldBlock:
-                log.debug("not looked at: microbatch=%d", answered.ask.microbatch)
+                log.debug("spot check skipped: microbatch=%d", answered.ask.microbatch)
 
     async def run(self) -> None:
         """Look at what comes, until cancelled."""
@@ -151,7 +151,7 @@ class SecondOpinion:
     def _strike(self, peer: PeerID, ask: AskStage) -> None:
         self._strikes[peer] += 1
         log.warning(
-            "computed wrongly: peer=%s stage=%d step=%d kind=%s",
+            "wrong result: peer=%s stage=%d step=%d kind=%s",
             *(peer, ask.stage, ask.step, ask.kind),
         )
         if self._strikes[peer] >= _STRIKES:
@@ -171,12 +171,14 @@ class SecondOpinion:
             try:
                 made = await self._again(answered, peer)
             except (*CALL_FAILURES, Refusal) as error:
-                log.debug("no second opinion: peer=%s reason=%s", peer, error)
+                log.debug("spot check unanswered: peer=%s reason=%s", peer, error)
                 continue  # most often the step is over
             answers[peer] = await self._tensor(answered, made)
         odd = await self._codec.run_own(_odd_ones, answers, self._me)
         if odd is None:
-            log.warning("replicas differ, and nobody can tell who is wrong: stage=%d", ask.stage)
+            log.warning(
+                "replicas disagree, and no majority identifies the faulty one: stage=%d", ask.stage
+            )
         return odd or []
 
     async def _again(self, answered: Answered, peer: PeerID) -> Parcel:

@@ -269,7 +269,7 @@ class StageHost(TallyHost):
         """Raise Refusal unless this host can do the call now. Only who may have it counted closes an attempt by that."""
         if call.count and call.step == self._ledger().tally.step:
             if call.grant is None or call.grant.generation != call.generation:
-                raise Refusal("bad-request", "only who holds a lease may have work counted")
+                raise Refusal("bad-request", "counting a microbatch requires a lease")
             self._require_grant(peer, call.grant, call.step, bit_of(call.microbatch))
         problem = self._why_not(call)
         if problem is not None:
@@ -341,7 +341,7 @@ class StageHost(TallyHost):
         batch = text.training_batch(call.step - 1, call.microbatch)
         if tokens.data != (batch.inputs if what == "input" else batch.targets):
             raise RemoteProtocolError(
-                f"microbatch {call.microbatch} of step {call.step} is another text than the run's"
+                f"microbatch {call.microbatch} of step {call.step} does not match the run's data"
             )
 
     def _kept_as(self, peer: PeerID, call: WorkCall) -> Hashable | None:
@@ -375,7 +375,7 @@ class StageHost(TallyHost):
         attempt = Attempt(call.generation, call.attempt)
         if call.count and self._discarding:
             self._close_attempt(peer, call)
-            raise Refusal("busy", "this member starts the step again", 0.05)
+            raise Refusal("busy", "this member is restarting the step", 0.05)
         # From here to the queue of the compute thread nothing waits, so a reset cannot come between.
         work = tally.begin(call.step, call.microbatch, attempt, count=call.count)
         if isinstance(work, TallyRefusal):
@@ -435,5 +435,5 @@ def _refusal(error: Exception) -> Refusal:
         passed = error.asked < error.here
         return Refusal("step-passed" if passed else "step-ahead", str(error))
     if isinstance(error, NonFiniteError):
-        return Refusal("diverged", f"the numbers are too large to go on with: {error}")
+        return Refusal("diverged", f"training has diverged: {error}")
     return Refusal("draining", "this node is leaving")

@@ -366,7 +366,7 @@ class StageState:
             await self._compute.run_own(apply)
         except NonFiniteError as error:
             self.diverged = str(error)
-            log.error("step not applied, its numbers have diverged: step=%d %s", record.step, error)
+            log.error("step not applied, training has diverged: step=%d %s", record.step, error)
         host.committed_step = host.stage.version
         return not self.diverged
 
@@ -418,9 +418,11 @@ class StageState:
                 return
             await trio.lowlevel.checkpoint_if_cancelled()
             if loading.admitted.synced:
-                raise LocalProtocolError("steps went by that were not kept, and nothing is fetched")
+                raise LocalProtocolError(
+                    "committed steps were missed, and no state is being fetched"
+                )
             # Still loading, but nothing is kept any more: the leader admits us again, at the present step.
-            self._hooks.syncing("the state could not be had: asking to be admitted anew")
+            self._hooks.syncing("the state could not be fetched: asking to be readmitted")
             self._owner.load_failed()
 
     async def _fill(self, loading: _Loading) -> bool:
@@ -434,7 +436,7 @@ class StageState:
             host.loaded = False
         del host  # freed before the next stage is built
         if admitted.synced and admitted.record.step != self._run_spec.first_step:
-            raise LocalProtocolError("the ledger says that we hold a state which we do not")
+            raise LocalProtocolError("the ledger lists a state that this node does not hold")
         await self._build(admitted.stage)
         if admitted.synced and self._initial is not None:
             await self._begin_from(self._initial)
@@ -447,9 +449,7 @@ class StageState:
         if tensors is None:
             return False
         await self._compute.run_own(self.host.stage.load, tensors)
-        log.info(
-            "state loaded from our own disk: stage=%d step=%d", admitted.stage, admitted.record.step
-        )
+        log.info("state loaded from disk: stage=%d step=%d", admitted.stage, admitted.record.step)
         return True
 
     async def _begin_from(self, initial: InitialTensors) -> None:
@@ -494,7 +494,7 @@ class StageState:
                     self._note_fetched(state)
                     return True
                 case GiveUp(reason):
-                    log.warning("state given up: stage=%d reason=%s", hosted.stage, reason)
+                    log.warning("state discarded: stage=%d reason=%s", hosted.stage, reason)
                     return False
 
     async def _fetch_from(

@@ -72,7 +72,7 @@ class TallyHost:
         self, peer: PeerID, grant: Grant | None, step: int, ids: int
     ) -> TallyRefusal | None:
         if grant is None or grant.step != step or not self._grants.is_signed(peer, grant):
-            return TallyRefusal("bad-request", "only who holds a lease may have work counted")
+            return TallyRefusal("bad-request", "counting a microbatch requires a lease")
         if self._ledger().record is None:
             return TallyRefusal("not-here", "this node knows no record yet", 0.25)
         return self._ledger().why_not_entitled(grant, ids)

@@ -352,7 +352,7 @@ class TrainerShell:
         elif ask.kind != "evaluate" and ask.stage > 0:
             wanted = as_sent(self.run, input_spec(self.run, ask.stage, 1, ask.length))
         if not left and tuple(tensor.spec for tensor in tensors) != wanted:
-            raise RemoteProtocolError(f"{ask.kind} answered with other tensors than it should")
+            raise RemoteProtocolError(f"{ask.kind} answered with unexpected tensors")
         if ask.kind in ("loss", "evaluate") and reply.loss is None:
             raise RemoteProtocolError(f"{ask.kind} answered without a loss")
 

@@ -45,7 +45,7 @@ def write_vote(path: Path, run: RunID, kept: Kept) -> bool:
     try:
         write_sealed(path, run, encode(kept))
     except OSError as error:
-        log.error("what this node votes cannot be written: %s", error.strerror)
+        log.error("cannot write the vote file: %s", error.strerror)
         return False
     return True
 

@@ -57,7 +57,7 @@ def encode(vector: Tensor) -> Tensor:
         dim=1, keepdim=True
     )  # (blocks, 1); the order of bits is that of numbers
     if blocks and int(largest.max()) > _SCALE_MAX << _MANTISSA_BITS:
-        raise NonFiniteError(f"a number to be packed is not finite, or over {VALUE_MAX:.3g}")
+        raise NonFiniteError(f"a value to be packed is not finite, or over {VALUE_MAX:.3g}")
     # Half a mantissa added carries into the exponent from 1.5 times a power of two on: the nearest power.
     exponent = (magnitude + _HALF) >> _MANTISSA_BITS  # (blocks, BLOCK), biased
     top = (largest + _HALF) >> _MANTISSA_BITS  # (blocks, 1)

@@ -208,7 +208,7 @@ class Verifier:
         try:
             is_new = await trio.to_thread.run_sync(self._signed.note, place)
         except OSError as error:
-            log.error("cannot note what this node signs: %s", error)
+            log.error("cannot save this node's signed statements: %s", error)
             raise NotCommittedError(me, "cannot write what it signs") from error
         if not is_new:
             raise NotCommittedError(me, "was in this exchange before it restarted")

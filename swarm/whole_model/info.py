@@ -19,4 +19,4 @@ def check_data(run: RunSpec, path: str) -> str:
     from murmura.swarm.learner.task import open_task
 
     task = open_task(run, path=path)
-    return f"{run.data.kind}, cut in {task.partitions}"
+    return f"{run.data.kind}, split into {task.partitions}"

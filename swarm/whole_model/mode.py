@@ -151,7 +151,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     ) -> Learner:
         """Build the model on the device that the volunteer wants; on the compute thread. Raises DeviceError."""
         device = find_device(wanted)
-        log.info("computes on %s", describe_device(device))
+        log.info("computing on %s", describe_device(device))
         learner = Learner(self._run, task, batches, seed=seed, device=device, room_bytes=room_bytes)
         learner.quota = task.quota if isinstance(task, TextTask) else None
         return learner
@@ -235,7 +235,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
         except (DataError, DeviceError, StartMisfitError) as error:
             self._problem = f"start: {error}" if isinstance(error, StartMisfitError) else str(error)
-            log.error("does not train: %s", error)
+            log.error("not training: %s", error)
             return False
         except Exception as error:
             if not await self._stop_if_out_of_memory(error, "loading the model"):
@@ -274,7 +274,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         problem = memory_problem(error, activity)
         if problem is None or self._run_batch is not None:
             return False
-        log.error("does not train: %s (%r)", problem, error)
+        log.error("not training: %s (%r)", problem, error)
         self._problem = problem
         await self.drain(_LEAVE_S)
         return True
@@ -370,7 +370,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._sample = {"step": self._step, **encode(evaluation.sample)}
             # Logs are often collected elsewhere.
             text = "(private)" if self._run.has_own_data else shown(evaluation.sample.text)
-            log.info("writes: step=%s loss=%.4g text=%s", self._step, evaluation.loss, text)
+            log.info("sample: step=%s loss=%.4g text=%s", self._step, evaluation.loss, text)
 
     def progress(self) -> Progress:
         start = self._initial.problem if self._initial is not None else ""

@@ -65,7 +65,7 @@ def test_daemons_on_a_gpu_and_a_cpu_reach_one_model_and_resume_it(tmp_path):
         )
         expected = exported(cpu, "cpu")
         torch.testing.assert_close(exported(gpu, "gpu"), expected, rtol=0, atol=0)
-        assert "computes on card:0" in gpu.log.read_text()
+        assert "computing on card:0" in gpu.log.read_text()
         assert [cpu.stop(), gpu.stop()] == [0, 0]
         resumed = launch("gpu", "--run", run_file)
         torch.testing.assert_close(exported(resumed, "resumed"), expected, rtol=0, atol=0)

@@ -216,7 +216,7 @@ def pipeline(node: Daemon) -> dict[str, Any]:
     status: dict[str, Any] = node.ask("status")
     found: dict[str, Any] = status["services"].get("pipeline", {})
     if "members" not in found:
-        raise NodeError("this node has not begun to train")
+        raise NodeError("this node has not started training")
     return found
 
 

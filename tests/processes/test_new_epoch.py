@@ -124,7 +124,7 @@ def _check_gave_up(node: ForkedDaemon, kept: Record) -> None:
     status = json.loads(node.command("status", "--json").stdout)
     given_up = status["services"]["pipeline"]["history_given_up"]
     assert "its checkpoints are in" in given_up
-    assert "another history of this run was met, and it stays" in node.log.read_text()
+    assert "the run has forked, and the other history wins" in node.log.read_text()
     (folder,) = node.paths.state_dir.glob("runs/*")
     assert list((folder / "checkpoints-given-up").glob("*/*.safetensors"))
     (journal,) = folder.glob("records.msgpack")

@@ -70,7 +70,7 @@ def test_the_last_holder_of_a_stage_says_so_and_pauses_once_another_has_taken_ov
         alone_at = pipeline_of(holder)["stage"]
 
         with pausing(holder) as command:
-            assert f"nobody else holds the state of stage {alone_at}" in line_of(command)
+            assert f"this is the last replica of stage {alone_at}" in line_of(command)
             assert command.poll() is None
             assert holder.ask("status")["life"]["state"] == "draining"
             assert pipeline_of(first)["members_by_stage"] == [1, 1], "it is still there"
@@ -148,7 +148,7 @@ def line_of(process: subprocess.Popen[str]) -> str:
         said = ""
         for line in process.stderr:
             said += line
-            if "nobody else holds" in line:
+            if "the last replica" in line:
                 break
         return said
     finally:

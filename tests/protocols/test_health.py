@@ -20,10 +20,10 @@ def test_before_training_has_begun_there_is_nothing_to_judge() -> None:
 
 def test_the_first_minute_is_in_order_and_then_a_step_is_due() -> None:
     health = Health()
-    health.observe(100.0, Facts(step=None, waiting_for="a majority of the members to be heard"))
+    health.observe(100.0, Facts(step=None, waiting_for="a majority of the members to respond"))
     assert health.problem(160.0) is None
     assert health.problem(161.0) == (
-        "no first step for 61 s: waits for a majority of the members to be heard"
+        "no first step for 61 s: waiting for a majority of the members to respond"
     )
 
 

@@ -137,7 +137,7 @@ def test_the_kind_of_a_model_decides_its_keys() -> None:
     plain = {"name": "try", "data": {"pattern": "t", "sha256": "0" * 64}}
     with pytest.raises(SchemaError, match=r"model\.heads: unknown key"):
         run_from_plain({**plain, "model": {"kind": "mlp", "heads": 4}})
-    with pytest.raises(SchemaError, match=r"model\.kind: a pipeline cannot cut 'mlp'"):
+    with pytest.raises(SchemaError, match=r"model\.kind: a pipeline cannot split 'mlp'"):
         run_from_plain({**plain, "model": {"kind": "mlp", "layers": 4}})
 
 

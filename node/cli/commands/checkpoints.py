@@ -345,7 +345,7 @@ def delete_command(
         raise NodeError(f"{len(named)} runs here are called {run!r}", f"there are: {known}")
     (chosen,) = named
     if _is_training(chosen.run_id, state_dir, runtime_dir, config_file):
-        raise NodeError(f"a node trains {_title(chosen)} just now", "`murmura drain` stops it")
+        raise NodeError(f"a node is training {_title(chosen)}", "`murmura drain` stops it")
     size = checkpoint_bytes(chosen.folder) + model_store.unshared_bytes(chosen.folder)
     text = f"{shown(_title(chosen))}: {size / 1e6:,.1f} MB"
     if not (yes or as_json):

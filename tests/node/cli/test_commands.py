@@ -190,9 +190,9 @@ def test_drain_says_what_it_waits_for_each_thing_once(
     ]
     assert ask(daemon, "drain") == exit_codes.OK
     first, flight, state = capsys.readouterr().err.splitlines()
-    assert first == "draining: waiting for the members to let this node go (at most 20 s)"
-    assert "and these for 9 microbatches" in flight
-    assert "nobody else holds the state of stage 1; the others cannot go on" in state
+    assert first == "draining: waiting for the members to release this node (at most 20 s)"
+    assert "they are waiting for 9 microbatches" in flight
+    assert "this is the last replica of stage 1, and the run cannot continue" in state
     assert "(at most " in state
 
 

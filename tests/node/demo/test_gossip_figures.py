@@ -44,7 +44,7 @@ def test_a_good_run_breaks_no_bound() -> None:
         ({"accuracy_reference": 97.5}, "2.5 points below"),
         ({"accuracy_alone_mean": 81.0}, "peers that never exchange"),
         ({"plain_exchanges_to_target": 250.0}, "2.50 times as many"),
-        ({"exchanges_to_target": None}, "never was 90 %"),
+        ({"exchanges_to_target": None}, "never reached 90 %"),
         ({"seconds": 181.0}, "took 181 s"),
     ],
 )

@@ -30,7 +30,7 @@ class Terminal(io.StringIO):
 
 def test_the_headline_says_step_losses_speed_and_peers() -> None:
     assert headline(SCENE, VIEW) == (
-        "step 41/120, loss 2.345, held-out 2.500, 5,310 tokens/s, peers per stage 2 2 1, 1 nodes up"
+        "step 41/120, loss 2.345, validation 2.500, 5,310 tokens/s, peers per stage 2 2 1, 1 nodes up"
     )
 
 

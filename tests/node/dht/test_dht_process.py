@@ -128,7 +128,7 @@ def test_the_real_directory_keeps_the_contract(tmp_path: Path) -> None:
                 assert abs(status["clock_skew_seconds"]) < 1.0
                 assert status["lookup_p95_seconds"] < 5.0
                 # Who started a moment later than we greeted it is greeted again.
-                await until(lambda: greeted(nodes[1]) == {"in one DHT with us"})
+                await until(lambda: greeted(nodes[1]) == {"in the same DHT as this node"})
 
     trio.run(main)
     assert not list(tmp_path.glob("**/run/dht-*")), "hivemind left a socket behind"

@@ -76,17 +76,17 @@ def test_a_port_for_http_that_is_taken_is_found_with_everything_else(tmp_path: P
 def test_room_for_checkpoints_is_compared_with_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert findings(tmp_path)["disk room"].ok
+    assert findings(tmp_path)["disk space"].ok
     monkeypatch.setattr(
         "murmura.node.doctor.checks.shutil.disk_usage", lambda path: SimpleNamespace(free=100 << 20)
     )
-    full = findings(tmp_path)["disk room"]
+    full = findings(tmp_path)["disk space"]
     assert not full.ok
     assert full.detail == "100 MB are free"
     kept = tmp_path / "node" / "runs" / "ab" / "checkpoints"
     kept.mkdir(parents=True)
     (kept / "model").write_bytes(bytes(3 << 20))
-    assert "checkpoints take 3 MB" in findings(tmp_path)["disk room"].detail
+    assert "checkpoints take 3 MB" in findings(tmp_path)["disk space"].detail
 
 
 def status_of_running(**network: Any) -> dict[str, Any]:

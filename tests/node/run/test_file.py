@@ -75,7 +75,7 @@ def test_comments_and_order_do_not_change_the_run_id(tmp_path: Path) -> None:
         ("[data]", "[data", "is not valid TOML"),
         ("stages = 2", "stages = 2\nsteps = 5", "pipeline.steps: is now training.steps"),
         ("stages = 2", "stages = 2\nsequences = 5", "pipeline.sequences: is now training.batch"),
-        ("[model]", "[model]\nkind = 'mlp'", "model.kind: a pipeline cannot cut 'mlp'"),
+        ("[model]", "[model]\nkind = 'mlp'", "model.kind: a pipeline cannot split 'mlp'"),
         ("seed = 7", "mode = 'sideways'", "mode: must be one of pipeline"),
     ],
 )

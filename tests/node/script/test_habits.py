@@ -98,7 +98,7 @@ def test_friends_are_told_of_each_other_and_of_the_next_average(
 
     play(tmp_path, run_of(models[0], TOGETHER, None), body(0), body(1))
     told = capsys.readouterr().err
-    assert told.count("murmura: 1 peer with us, the next average is after 7 more steps") == 2
+    assert told.count("murmura: 1 peer connected, the next average is after 7 more steps") == 2
     assert told.count("left with the model that 1 peer had in the last average") == 2
 
 

@@ -78,7 +78,7 @@ def test_who_is_away_is_waited_for_longer_when_a_newer_step_may_become_whole() -
 def test_the_missing_are_named_and_so_is_the_way_out() -> None:
     said = muster(A, D).no_majority()
     assert "2 of 3 members are missing;" in said
-    assert "`murmura run --new-epoch` goes on without them" in said
+    assert "`murmura run --new-epoch` resumes without them" in said
     assert B.short in said
     assert C.short in said
     assert D.short not in said
@@ -87,6 +87,6 @@ def test_the_missing_are_named_and_so_is_the_way_out() -> None:
 
 def test_who_may_have_a_stage_is_named() -> None:
     assert muster(A, B, C).no_stages("nobody has stage 1") == (
-        f"nobody has stage 1; still away: {D.short}"
+        f"nobody has stage 1; still missing: {D.short}"
     )
-    assert muster(A, B, C, D).no_stages("nobody has stage 1").endswith("and all are back")
+    assert muster(A, B, C, D).no_stages("nobody has stage 1").endswith("and no member is missing")

@@ -108,7 +108,7 @@ def test_a_late_claim_to_what_is_being_reduced_is_left_out_of_the_step() -> None
     driver.report(me, 0b1111)
     assert driver.lead.phase is Phase.REDUCING
     driver.effects = driver.lead.tick(100.0)
-    assert driver.lead.waiting_for() == "a majority of the members to be heard"
+    assert driver.lead.waiting_for() == "a majority of the members to respond"
     driver.now_s = 101.0
     driver.report(other, 0b1111)
     for peer in driver.ids:

@@ -282,7 +282,7 @@ def test_checkpoints_of_another_history_never_count() -> None:
     core = back(left(120), own)
     core.handle(Heard(0.0, IDS[1], Back(8, left(120), (other,))))
     core.handle(Tick(1.0))
-    assert "of step 110 nobody who is back has stages [1]" in core.waiting_because
+    assert "of step 110 no returning member has stages [1]" in core.waiting_because
 
 
 def test_a_fork_on_the_wire_names_a_bounded_number_of_peers() -> None:

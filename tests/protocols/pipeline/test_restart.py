@@ -499,7 +499,7 @@ def test_who_cannot_read_its_vote_is_no_part_of_a_majority_and_the_reason_says_s
     world.pass_time(20.0)
     assert not world.begun
     reason = world.cores[IDS[2]].waiting_because
-    assert "1 of 4 members are missing, 2 cannot read what they have voted" in reason
+    assert "1 of 4 members are missing, 2 cannot read their vote files" in reason
 
 
 def test_who_lost_power_between_its_word_and_the_decision_is_still_who_is_named() -> None:

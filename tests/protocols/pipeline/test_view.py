@@ -104,7 +104,7 @@ def test_a_tally_of_a_stranger_or_a_second_one_of_a_member_is_wrong() -> None:
     stranger = MemberTally(PeerID(b"stranger"), b"")
     for extra in (stranger, good.tallies[0]):
         problem = problem_with(dataclasses.replace(good, tallies=(*good.tallies, extra)))
-        assert "no member" in (problem or "")
+        assert "not a member" in (problem or "")
 
 
 def record_with(changed: tuple[Member, ...], *, leader: PeerID | None = None) -> Record:

@@ -364,7 +364,7 @@ def _left_behind_by_any_claim(self: sources.Sources, now_s: float, view: Any) ->
 def _step_blamed_late(self: leader.Leader, now_s: float, peer: Any, report: Any) -> list[Any]:
     """A report of another step is taken for a lie, also one that was late."""
     if peer in self._view and report.step != self._record.step + 1:
-        return [Blame(peer, "counts another step")]
+        return [Blame(peer, "reported a step that does not match")]
     return _take_report(self, now_s, peer, report)
 
 
@@ -373,7 +373,7 @@ def _smaller_blamed_late(self: leader.Leader, now_s: float, peer: Any, report: A
     before = self._members.reports.get(peer)
     same_step = before is not None and report.step == before.step == self._record.step + 1
     if before is not None and same_step and len(report.counted) < len(before.counted):
-        return [Blame(peer, "takes back what it said it had counted")]
+        return [Blame(peer, "retracted microbatches that it had reported")]
     return _take_report(self, now_s, peer, report)
 
 

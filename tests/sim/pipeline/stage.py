@@ -394,7 +394,7 @@ class SimStage:
     def _why_not_entitled(self, asker: PeerID, grant: Grant, ids: int) -> Refusal | None:
         ledger = self.peer.ledger
         if ledger.record is None or grant.signature != signature_for(grant.lead, asker):
-            return Refusal("bad-request", "only who holds a lease may have work counted")
+            return Refusal("bad-request", "counting a microbatch requires a lease")
         return ledger.why_not_entitled(grant, ids)
 
     def _why_not(self, ask: AskStage) -> ErrorCode | None:

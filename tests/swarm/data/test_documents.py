@@ -183,7 +183,7 @@ def test_rows_of_parquet_are_texts_too(tmp_path: Path) -> None:
         ("a.jsonl", b'{"text": "x"}\n{"text": 1}\n', "no text under 'text' in line 2"),
         ("a.jsonl", b'{"text": "x"\n', "is not valid JSON in line 1"),
         ("a.jsonl", b"[" * 100_000, "is not valid JSON in line 1"),
-        ("a.txt.gz", gzip.compress(os.urandom(99))[:40], "damaged or cut off"),
+        ("a.txt.gz", gzip.compress(os.urandom(99))[:40], "damaged or truncated"),
         ("a", gzip.compress(gzip.compress(b"x")), "compressed twice"),
         ("a", b"{\\rtf1 x}", "is RTF"),
         ("a.doc", b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "old Office format"),
@@ -211,7 +211,7 @@ def test_a_file_that_gives_no_text_is_named_with_the_cause(
 @pytest.mark.parametrize(
     ("name", "raw", "says"),
     [
-        ("a.docx", b"PK\x03\x04 and no more", "damaged or cut off"),
+        ("a.docx", b"PK\x03\x04 and no more", "damaged or truncated"),
         ("a.docx", docx("", name="word/styles.xml"), "is not a Word document"),
         ("a.docx", docx("<w:p>"), "is damaged"),
         ("a.docx", docx("&a;", "<!DOCTYPE a [<!ENTITY a SYSTEM 'file:///etc/passwd'>]>"), "entities"),

@@ -48,7 +48,7 @@ def test_images_may_have_channels_and_the_file_a_hash(tmp_path: Path) -> None:
         ({"x": X[:0], "y": Y[:0]}, r"\(N, H, W\)"),
         ({"x": X, "y": Y[:5]}, "a label for each"),
         ({"x": X, "y": Y[:, None]}, "a label for each"),
-        ({"x": X, "y": Y.astype(np.float64)}, "whole numbers"),
+        ({"x": X, "y": Y.astype(np.float64)}, "integers"),
         ({"x": X, "y": Y + 1}, "labels must be"),
         ({"x": X, "y": Y - 1}, "labels must be"),
         ({"x": X, "y": Y * 2}, "labels must be"),

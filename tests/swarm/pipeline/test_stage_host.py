@@ -87,7 +87,7 @@ def test_another_text_than_the_runs_is_not_counted_where_the_text_is_known(stage
         stranger.target.peer.shell.dataset = tiny_dataset(stranger.swarm.run)
         forged = [tensor ^ 1 if tensor.dtype is torch.uint8 else tensor for tensor in true]
         code, reason = await stranger.refused("stage", stranger.work(), *forged)
-        assert (code, "another text" in reason) == ("bad-request", True)
+        assert (code, "does not match the run's data" in reason) == ("bad-request", True)
         # As a question it is nobody's harm: somebody may want to read on.
         await stranger.call("stage", stranger.work(count=False), *forged)
 
@@ -105,10 +105,10 @@ def test_a_request_for_something_that_is_not_here_is_refused_with_the_reason() -
             ({"step": 0}, "step-passed", ""),
             ({"kind": "backward"}, "bad-request", "stage 1 does not do backward"),
             ({"kind": "forward"}, "bad-request", "stage 1 does not do forward"),
-            ({"microbatch": 6}, "bad-request", "not in the lease"),
-            ({"microbatch": 2**62}, "bad-request", "not in the lease"),
+            ({"microbatch": 6}, "bad-request", "lease does not cover"),
+            ({"microbatch": 2**62}, "bad-request", "lease does not cover"),
             ({"microbatch": 2**62, "count": False}, "bad-request", "has 6 microbatches"),
-            ({"generation": 2**62}, "bad-request", "holds a lease"),
+            ({"generation": 2**62}, "bad-request", "requires a lease"),
         ]
         for changes, code, problem in cases:
             refused = await stranger.refused("stage", stranger.work(**changes), *stranger.inputs())
@@ -208,7 +208,7 @@ def test_questions_about_strange_microbatches_are_refused_and_cost_no_memory() -
         for microbatch in (6, 65_536, 10**9, 2**62):
             question = SettleCall(step=tally.step, microbatch=microbatch, attempt=0, grant=grant)
             code, reason = await stranger.refused("stage", encode(question))
-            assert (code, reason) == ("bad-request", "that is not in the lease")
+            assert (code, reason) == ("bad-request", "the lease does not cover these microbatches")
         everything = ClaimCall(step=tally.step, ids=bytes(8000) + b"\xff", grant=grant)
         code, _ = await stranger.refused("stage", encode(everything))
         assert code == "bad-request"

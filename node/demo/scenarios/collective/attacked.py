@@ -182,7 +182,7 @@ def _summary(figures: Figures) -> str:
     return "\n".join(
         [
             "",
-            f"{'held-out loss, nats per byte':<48}{figures.loss:>10.4f}",
+            f"{'validation loss, nats per byte':<48}{figures.loss:>10.4f}",
             f"{'  the honest peers alone':<48}{figures.loss_clean:>10.4f}",
             "",
             f"{figures.attackers_banned} of {figures.attackers} attackers are banned by every honest peer, "

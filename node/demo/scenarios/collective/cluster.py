@@ -56,7 +56,7 @@ def view(steps: int) -> View[CollectiveCluster]:
         headline=headline,
         columns={
             "step": "step",
-            "held out": "held_out_loss:.3f",
+            "validation": "held_out_loss:.3f",
             "rounds": "rounds",
             "missed": "missed",
             "group": "group",

@@ -25,7 +25,7 @@ class Figures(result.Figures):
     """That lived to the end."""
     peers_killed: int
     peers_joined_late: int
-    """That began with a member's outer parameters and trained to the end."""
+    """That started from a member's outer parameters and trained to the end."""
     steps: int
     loss_before: float
     loss: float
@@ -60,7 +60,7 @@ def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     if figures.peers_killed != 1:
         yield f"{figures.peers_killed} peers were killed, one should be"
     if figures.peers_joined_late != 1 and not shortened:  # it may have come when all was done
-        yield "no peer joined late, began with a member's outer parameters and trained to the end"
+        yield "no peer joined late, started from a member's outer parameters and trained to the end"
     if figures.outer_parameters_differ > 1e-6:
         yield f"the nodes' outer parameters differ by {figures.outer_parameters_differ:g}"
     if shortened:

@@ -96,7 +96,7 @@ def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
             what="to be in a round",
         )
         if cluster.find(late).rounds:
-            screen.say(f"joined: node {late} is in rounds since step {cluster.find(late).step}")
+            screen.say(f"joined: node {late} takes part from step {cluster.find(late).step}")
         watch.until(lambda cluster: cluster.finished, what="the last rounds")
         joined = watch.look().find(late)
         models = export_models(watch, folder)
@@ -115,7 +115,7 @@ def _summary(figures: Figures) -> str:
         ("validation loss before, nats per byte", f"{figures.loss_before:.4f}"),
         ("validation loss after", f"{figures.loss:.4f}"),
         ("  one process that averages every gradient", f"{figures.loss_one_process:.4f}"),
-        ("bytes of a peer per step, every one counted", f"{figures.bytes_per_step:,.0f}"),
+        ("bytes per peer and step, all traffic", f"{figures.bytes_per_step:,.0f}"),
         (
             "  float32 gradients averaged in every step",
             f"{figures.bytes_per_step_data_parallel:,.0f}",

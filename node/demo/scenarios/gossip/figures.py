@@ -24,7 +24,7 @@ class Figures(result.Figures):
     """That lived to the end."""
     peers_killed: int
     peers_joined_late: int
-    """That began with a neighbour's model and trained to the end."""
+    """That started from a neighbour's model and trained to the end."""
     batches_per_peer: int
     accuracy_mean: float
     """Over the peers that lived to the end, of the models that they exported."""
@@ -64,7 +64,7 @@ def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
     if figures.peers_killed != 1:
         yield f"{figures.peers_killed} peers were killed, one should be"
     if figures.peers_joined_late != 1:
-        yield "no peer joined late, began with a neighbour's model and trained to the end"
+        yield "no peer joined late, started from a neighbour's model and trained to the end"
     if shortened:
         return
     if not figures.accuracy_gap_points <= GAP_POINTS_MAX:
@@ -78,7 +78,7 @@ def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
             f"should be {ALONE_POINTS_MIN:g} points above"
         )
     if figures.plain_ratio is None:
-        yield "the swarm's mean accuracy never was 90 %"
+        yield "the swarm's mean accuracy never reached 90 %"
     elif not figures.plain_ratio >= PLAIN_RATIO_MIN:
         yield (
             f"without the correction it takes {figures.plain_ratio:.2f} times as many exchanges; "

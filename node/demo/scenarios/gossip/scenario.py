@@ -100,7 +100,7 @@ def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
         trains = course.seen(lambda cluster: cluster.find(late).step)
         cluster = join_late(watch, late, trains, what="to train")
         how = "a neighbour's model" if cluster.find(late).started_from else "a model of its own"
-        screen.say(f"joined: node {late} began with {how}")
+        screen.say(f"joined: node {late} started from {how}")
         watch.until(
             course.seen(lambda now: all(snapshot.step == steps for snapshot in now.up)),
             what="the last batch",

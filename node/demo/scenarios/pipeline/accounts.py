@@ -108,7 +108,9 @@ def _slots(record: Record, view: View, problems: list[str]) -> Counter[Slot]:
     for tally in record.tallies:
         member = view.find(tally.peer)
         if member is None:
-            problems.append(f"step {record.step} counts the work of {tally.peer}, who is no member")
+            problems.append(
+                f"step {record.step} counts the work of {tally.peer}, which is not a member"
+            )
             continue
         slots.update(
             (member.stage, record.step, microbatch)

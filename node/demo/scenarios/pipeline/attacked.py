@@ -109,15 +109,15 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerI
     pipeline = pipeline_of(plan.run)
     flags = (*NODE_FLAGS, "--data", pipeline.data.pattern)
     with Watch(folder, screen, view(pipeline.steps), flags) as watch:
-        screen.say(f"start: {NODES - 1} honest nodes, and one that computes wrongly")
+        screen.say(f"start: {NODES - 1} honest nodes, and a Byzantine one")
         invite = start_nodes(watch, plan.run_file, NODES - 1, role="hosts, trains")
         wish = ("--stage", str(_STAGE))
         watch.start(
-            "a1", "--join", invite, *wish, role="computes wrongly", command=_ATTACKER
+            "a1", "--join", invite, *wish, role="Byzantine", command=_ATTACKER
         )  # fmt: skip
         watch.until(
             lambda cluster: cluster.find("a1").hosting,
-            what="the one that computes wrongly",
+            what="the Byzantine node",
             still_s=START_STILL_S,
         )
         attacker = PeerID.from_text(watch.look().find("a1").peer_id)
@@ -156,10 +156,10 @@ def _summary(figures: Figures, comparison: Comparison) -> str:
         (
             "",
             f"{'':<38}{'swarm':>14}{'one process':>14}",
-            f"{'held-out loss after':<38}{figures.final_loss:>14.6f}{figures.reference_loss:>14.6f}",
+            f"{'validation loss after':<38}{figures.final_loss:>14.6f}{figures.reference_loss:>14.6f}",
             "",
-            f"One of {figures.nodes} nodes computed wrongly. It was {'put out of' if figures.attackers_removed else 'never found in'}"
-            f" the run; in {figures.steps_with_attackers} of {figures.steps} steps it took part.",
+            f"One of {figures.nodes} nodes was Byzantine. It was {'evicted from' if figures.attackers_removed else 'never detected in'}"
+            f" the run; in {figures.steps_with_attackers} of {figures.steps} steps it was a member.",
             f"Of {figures.microbatches_expected:,} microbatches {figures.microbatches_missing} are missing and "
             f"{figures.microbatches_repeated} were counted again.",
             f"{comparison.parameters:,} parameters, {figures.seconds:.0f} s on {figures.cores} cores ({figures.processor}).",

@@ -66,7 +66,7 @@ def view(steps: int) -> View[PipelineCluster]:
         if latest.loss is not None:
             yield f"loss {latest.loss:.3f}"
         if latest.held_out_loss is not None:
-            yield f"held-out {latest.held_out_loss:.3f}"
+            yield f"validation {latest.held_out_loss:.3f}"
         if latest.tokens_per_second:
             yield f"{latest.tokens_per_second:,.0f} tokens/s"
         yield "peers per stage " + " ".join(map(str, latest.members_by_stage))

@@ -140,7 +140,7 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[Lost,
         screen.say(f"power lost: SIGKILL to all {NODES} nodes, with step {at_step} committed")
         again_s = time.monotonic()
         for name, command in commands.items():
-            watch.start(name, *command, role="starts again")
+            watch.start(name, *command, role="restarts")
         watch.until(_all_serve, what="all nodes to serve again", still_s=START_STILL_S)
         resume_s = time.monotonic() - again_s
         resumed = _resumed_at(folder)
@@ -210,7 +210,7 @@ def _summary(figures: Figures, comparison: Comparison) -> str:
         (
             "",
             f"{'':<38}{'swarm':>14}{'one process':>14}",
-            f"{'held-out loss after':<38}{figures.final_loss:>14.6f}{figures.reference_loss:>14.6f}",
+            f"{'validation loss after':<38}{figures.final_loss:>14.6f}{figures.reference_loss:>14.6f}",
             f"{'relative difference of the losses':<38}{figures.relative_difference:>14.1e}",
             f"{'largest difference of a parameter tensor':<39}{figures.parameter_difference:>13.1e}",
             "",

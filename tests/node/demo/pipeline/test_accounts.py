@@ -70,7 +70,7 @@ def test_who_counts_for_which_stage_is_read_from_the_record_before() -> None:
 def test_the_work_of_a_peer_that_is_no_member_proves_nothing() -> None:
     log = Log(0)
     log.commits({A: [0, 1, 2, 3], D: [0]})
-    assert "no member" in audit([log.records], stages=1, expected={1: range(4)}).problems[0]
+    assert "not a member" in audit([log.records], stages=1, expected={1: range(4)}).problems[0]
 
 
 def test_journals_that_begin_and_end_at_different_records_make_one_chain() -> None:

@@ -29,7 +29,7 @@ class StatusIsTrue(Checker):
         super().__init__(world)
         self._accepted: dict[tuple[int, Ballot], set[PeerID]] = {}
         self._says: tuple[tuple[str, Callable[[PipelinePeer, Record, str], bool]], ...] = (
-            (r"a majority of the members to be heard", self._cut_off),
+            (r"a majority of the members to respond", self._cut_off),
             (r"accepts from (\d+) members", self._accepts_missing),
             (r"(\d+) members to reduce", self._reductions_missing),
             (r"peers for stages \[(.+)\]", self._stages_are_bare),
