@@ -1,6 +1,6 @@
-"""The step ledger: who is in, what each peer has counted, and what a step commits. The promise: exactly once.
+"""The step ledger: consensus on a pipeline's members and steps, so that each microbatch counts exactly once.
 
-Read in this order: view (members, quorums, records), messages, tally (what one peer counted), member (agreement),
-leader (who deals work and proposes), leases, route (a trainer's microbatches), wiring (which replica to ask).
-The protocol in prose, with what is promised in each failure: README.md beside this file.
+README.md in this directory describes the protocol and defines its terms. Read the modules in this order: view
+(members, quorums, records), messages, tally (what one member counted), member (consensus), leader (assigns work and
+proposes records), leases, route (one microbatch), trainer, wiring (the choice of a replica).
 """

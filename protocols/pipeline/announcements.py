@@ -1,8 +1,8 @@
-"""Announcements of records: what a leader tells the run's topic, and whom an announcement makes us ask.
+"""Announcements of membership changes on the run's GossipSub topic.
 
-An announcement is a claim that is checked by asking, never believed: whoever spreads one is asked as one that the directory
-names. So it helps those whom the leader cannot reach by itself, outsiders and members that were left behind, also while the
-directory is stale or out. The topic may lose, delay and repeat; it is silent while the members stay as they are.
+An announcement is only a hint: its sender is queried like a peer listed in the DHT. It reaches non-members and lagging
+members that the leader cannot contact, even while the DHT is stale or down. The topic may lose, delay and repeat
+messages, and is silent while the membership does not change.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import Announcement
 
 SPREADERS_MAX: Final = 16
-"""Remembered, the newest first. Strangers spread announcements, too, so the directory's contacts are asked as well."""
+"""Remembered, the newest first. Non-members spread announcements, too, so the directory's contacts are asked as well."""
 
 
-class Gossip:
-    """One peer's part in it.
+class Announcer:
+    """Decides when one peer publishes an announcement, and whom it queries after receiving one.
 
     Args:
-      pause_s: between two announcements of ours, however often the members change.
+      pause_s: Minimum interval between this peer's announcements.
     """
 
     __slots__ = ("_pause_s", "_spread_s", "_untold", "spreaders")

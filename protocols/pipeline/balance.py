@@ -1,14 +1,15 @@
-"""Who moves to the stage that holds the others up: adaptive rebalancing (SWARM, arXiv:2301.11913, section 3.2).
+"""Adaptive rebalancing: moves members to the bottleneck stage (SWARM, arXiv:2301.11913, section 3.2).
 
-Every microbatch goes through all stages, so a run is as fast as the stage whose members are slowest together.
+Every microbatch passes through all stages, so the stage with the lowest total throughput limits the run.
 
-Rules of this file:
-  - Two stages at a time: the slower one gets a member of the faster one, or each gets one of the other's.
-  - It must be worth the state that is fetched for it: the slower of the two gains a quarter of what the one who comes can do.
-    So nobody is moved back and forth for what is measured a little differently.
-  - Who moves serves nothing for a while. So a stage is left as it is while somebody fetches its state or wants to leave it,
-    and until newcomers have worked enough to say how fast they are.
-  - A stage rests for a period after a move, and all do after a change of leader: the new one does not know of the last.
+Rules:
+  - A change involves two stages: the slower one gets a member of the faster one, or they swap a member each.
+  - A move must justify its state transfer: the slower stage must gain a quarter of the incoming member's throughput.
+    Measurement noise therefore moves no one back and forth.
+  - A moved member serves nothing for a while. A stage is left alone while a member fetches its state or wants to
+    leave, and until joining peers have measured their throughput.
+  - A stage has a cooldown after each move. All stages have one after a change of leader, which does not know of the
+    last move.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ _STAY_MIN: Final = 2
 
 
 class Balance:
-    """When stages may be changed, and how. Lives as long as its leader leads.
+    """Decides when and how to rebalance. It lasts as long as its leader.
 
     Args:
-      period_s: how long a stage rests; 0 leaves all as they are.
+      period_s: A stage's cooldown; 0 disables rebalancing.
     """
 
     def __init__(self, period_s: float) -> None:

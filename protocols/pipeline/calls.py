@@ -1,7 +1,7 @@
-"""What a trainer asks of a stage, and what members ask of each other: calls with one answer each.
+"""The request-reply calls from trainers to stages, and between members.
 
-Services: `stage` (work on microbatches) and `reduce` (the stage's gradient). The tensors that go
-with them are listed at each message; their shapes follow from the run, so a wrong one is refused before it is used.
+The services are `stage` (work on microbatches) and `reduce` (the stage's gradient). Each message lists its tensors.
+Their shapes follow from the run, so a wrong one is refused before it is used.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ T = TypeVar("T")
 STAGE_SERVICE: Final = "stage"
 StageIndex = Annotated[int, Range(0, 1023)]
 Made: TypeAlias = Literal["output", "gradient"]
-"""What a stage makes of a microbatch: activations for the next stage, and the gradient of its input for the one before."""
+"""A stage's results: activations for the next stage, and its input's gradient for the previous one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,14 +46,14 @@ class WorkCall:
     generation: Natural
     attempt: Natural
     grant: Grant | None = None
-    """With `count`: by which lease. With a forward: then its activations are kept for the backward, if there is room."""
+    """The lease, required with `count`. With a forward pass, it lets the stage cache the activations if there is room."""
     length: Natural = 0
     """Tokens per sequence, in runs where that varies; 0 is `model.context`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkReply:
-    """`counted`: the member's gradient contains the microbatch, as of the record `index`."""
+    """If `counted`, the member's gradient contains the microbatch, as of the record `index`."""
 
     index: Natural
     counted: bool
@@ -63,7 +63,7 @@ class WorkReply:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettleCall:
-    """Say what became of an attempt, and let nothing up to it begin any more."""
+    """Report the outcome of an attempt, and refuse it and all earlier attempts from now on."""
 
     op: Literal["settle"] = "settle"
     step: Natural
@@ -80,7 +80,7 @@ class SettleReply:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClaimCall:
-    """Close all leases of these microbatches older than this one, and say what was counted under them."""
+    """Close all older leases of these microbatches, and report what was counted under them."""
 
     op: Literal["claim"] = "claim"
     step: Natural
@@ -96,26 +96,26 @@ class ClaimReply:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HandedCall:
-    """A `WorkCall` of a run whose stages hand each other what they make (`[pipeline] direct`).
+class DirectCall:
+    """A `WorkCall` in a run whose stages exchange tensors directly (`[pipeline] direct`).
 
-    Of its tensors those are missing that the stage fetches itself. When they are not there the answer is "input-gone" or
+    It omits the tensors that the stage fetches itself. If one is unavailable, the reply is "input-gone" or
     "gradient-gone", and nothing was counted.
     """
 
     op: Literal["handed"] = "handed"
     work: WorkCall
     leaves: bool
-    """Keep what comes out for the neighbour, if there is room, and answer without it."""
+    """If there is room, keep the result for the adjacent stage and omit it from the reply."""
     input_at: PeerID | None = None
     gradient_at: PeerID | None = None
     patience_s: Annotated[float, Range(0.0, 3600.0)]
-    """For each fetch."""
+    """Timeout of each fetch."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchCall:
-    """Member -> member: give me what you have made of this trainer's microbatch. Tensors of the reply: that, as it travels."""
+    """Member -> member: send your output or input gradient for this trainer's microbatch, in its wire encoding."""
 
     op: Literal["fetch"] = "fetch"
     trainer: PeerID
@@ -124,14 +124,14 @@ class FetchCall:
     made: Made
 
 
-StageCall: TypeAlias = WorkCall | SettleCall | ClaimCall | HandedCall | FetchCall
+StageCall: TypeAlias = WorkCall | SettleCall | ClaimCall | DirectCall | FetchCall
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartCall:
-    """Give me part `part` of your gradient (`summed` false) or of the group's sum (`summed` true).
+    """Send part `part` of your gradient, or of the group's sum if `summed`.
 
-    The answer waits until it is there. Tensors of the reply: the part, flat.
+    The reply waits until the part is ready, and carries it as one flat tensor.
     """
 
     index: Natural
@@ -149,12 +149,12 @@ class ChunkCall(PartCall):
 
 
 _STAGE_CALLS: dict[str, type[Any]] = {
-    "work": WorkCall, "settle": SettleCall, "claim": ClaimCall, "handed": HandedCall, "fetch": FetchCall,
+    "work": WorkCall, "settle": SettleCall, "claim": ClaimCall, "handed": DirectCall, "fetch": FetchCall,
 }  # fmt: skip
 
 
 def stage_call_untrusted(data: Any) -> StageCall:
-    """Check and build a question to the `stage` service. Raises RemoteProtocolError only."""
+    """Validate and decode a call to the `stage` service. Raises RemoteProtocolError only."""
     operation = data.get("op") if isinstance(data, dict) else None
     shape = _STAGE_CALLS.get(operation) if isinstance(operation, str) else None
     if shape is None:
@@ -164,7 +164,7 @@ def stage_call_untrusted(data: Any) -> StageCall:
 
 
 def call_untrusted(shape: type[T], data: Any) -> T:
-    """Check and build any other message of this file. Raises RemoteProtocolError only."""
+    """Validate and decode any other message of this module. Raises RemoteProtocolError only."""
     try:
         return decode(shape, data)
     except SchemaError as error:

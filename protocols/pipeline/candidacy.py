@@ -1,4 +1,4 @@
-"""Standing for leader when the present one is silent. A wrong guess costs time, never safety: promises decide."""
+"""Leader election when the current leader is silent. A false suspicion costs time, but Paxos promises keep it safe."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _RANKS: Final = 8
 
 
 class Candidacy:
-    """One member's attempts to take over record n + 1. A new one for each record."""
+    """One member's attempts to become the leader for record n + 1. Each record has a new one."""
 
     __slots__ = (
         "_me",

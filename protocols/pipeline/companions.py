@@ -1,12 +1,13 @@
-"""Whose checkpoints a run may go on from, though others decide how it goes on. Pure.
+"""Former members whose checkpoints a run may resume from, although they have no vote.
 
-Each departure shrinks the newest record, and the members of the last one decide (protocols.pipeline.restart). What they go on
-from may be on the disks of those that left before: the only copy of a stage, where it had one replica.
+Each departure shrinks the membership, and only the last members decide how to resume (`restart`). The checkpoints that
+they need may be with members that left earlier, such as the only replica of a stage.
 
-Rules of this file:
-  - A node listens to everybody whom its records name since its oldest checkpoint. Who left before that has nothing that fits.
-  - They have no vote, and their word takes nobody out of a history that is longer than theirs: one of them may have gone on
-    by itself, on an operator's word, while the others went on, too.
+Rules:
+  - A node listens to every peer that its records name since its oldest checkpoint. Members that left before that have
+    no matching checkpoint.
+  - Former members cannot draw a node out of a history that is longer than theirs: one of them may have forced a term
+    of its own while the others continued.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ _ALONE_SILENCES: Final = 20.0
 
 
 class Companions:
-    """Collects who was a member since a checkpoint.
+    """Collects the peers that have been members since a checkpoint.
 
     Args:
-      since: the record that committed its step; None: there is no checkpoint, and only the last record counts.
+      since: The record that committed the checkpoint's step. If None, there is no checkpoint, and only the last record counts.
     """
 
     def __init__(self, since: Record | None) -> None:
@@ -56,11 +57,11 @@ def decides_after(record: Record, peer: PeerID | None) -> bool:
 
 
 class Circle:
-    """Whom a node that is back tells what it has, and listens to, beside the members of the newest record.
+    """The peers with which a returning node exchanges checkpoint offers, besides the newest record's members.
 
     Args:
-      me, incarnation: as whom it is back.
-      others: who was with it.
+      me, incarnation: The returning node.
+      others: Its former fellow members.
     """
 
     def __init__(

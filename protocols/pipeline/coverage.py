@@ -1,10 +1,10 @@
-"""What the stages have counted of the step in progress, as far as their members have reported.
+"""The microbatches of the current step that each stage has counted, according to its members' reports.
 
-Two replicas that say they counted the same microbatch cannot both go into one sum, and nobody can tell which of them lies,
-if either does. What was claimed first stands. The later claim is *disputed*: all that its member counted is left out
-until a record has fenced or removed one of the two.
+If two replicas claim the same microbatch, their gradients cannot both enter the sum, and the leader cannot tell whether
+either is Byzantine. The first claim stands. The later one is *disputed*: everything that its member counted is left out
+until a record fences or removes one of the two.
 
-Kept up to date report by report: a leader of thousands takes thousands of reports a second.
+Updates are incremental, because a leader of thousands of members receives thousands of reports a second.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from murmura.protocols.pipeline.view import Member, MemberTally, pack_ids
 
 
 class Coverage:
-    """The microbatches of one step, per stage.
+    """The counted microbatches of one step, per stage.
 
     Args:
-      full: the set of all of them.
+      full: The set of all microbatches of a step.
     """
 
     __slots__ = ("_by_stage", "_counted", "_full", "disputed", "done")

@@ -1,4 +1,4 @@
-"""What happens to a member's core, and what it wants done. The shell and the simulator speak only this."""
+"""The events and effects of a member's core: its whole interface to the shell and the simulator."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FAREWELLS_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LedgerSettings:
-    """What the cores need of a run (protocols.run)."""
+    """The run settings that the cores need."""
 
     stages: int
     microbatches: int
@@ -63,7 +63,7 @@ class LedgerSettings:
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """An announcement came from the run's topic: late, repeated, or false, as it may be."""
+    """An announcement arrived on the run's topic. It may be late, repeated or false."""
 
     now_s: float
     peer: PeerID
@@ -72,7 +72,7 @@ class Heard:
 
 @dataclass(frozen=True, slots=True)
 class TallyChanged:
-    """The shell counted something, or found the gradient broken."""
+    """The shell counted a microbatch, or found the gradient unusable."""
 
     now_s: float
     broken: bool = False
@@ -80,7 +80,7 @@ class TallyChanged:
 
 @dataclass(frozen=True, slots=True)
 class ReduceFinished:
-    """We hold the reduced gradient that StartReduce asked for, or reject it (`rejections`)."""
+    """This member holds the reduced gradient that StartReduce requested, or rejects it (`rejections`)."""
 
     now_s: float
     index: int
@@ -112,21 +112,21 @@ class Progressed:
 
 @dataclass(frozen=True, slots=True)
 class StateLoaded:
-    """The stage's state has been fetched, verified and brought up to date: we can serve."""
+    """The stage's state is fetched, verified and up to date, so this member can serve."""
 
     now_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class FetchFailed:
-    """No donor has the state of the step at which we were admitted any more: admit us again, at the present one."""
+    """No donor still has the state of the admission step. This member must be readmitted at the current step."""
 
     now_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class FoundFalse:
-    """This node has seen that a member computes something else than others do."""
+    """A spot check found that a member's results differ from those of other replicas."""
 
     now_s: float
     peer: PeerID
@@ -134,7 +134,7 @@ class FoundFalse:
 
 @dataclass(frozen=True, slots=True)
 class StopWanted:
-    """This node writes what it holds and ends: it takes part in no further step, which its file would lack."""
+    """This node is about to write its checkpoint and exit, so it must take part in no further step."""
 
     now_s: float
 
@@ -150,11 +150,11 @@ Event: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class StartReduce:
-    """Reduce the stage's gradient of `step` with the group; answer ReduceFinished or ReduceFailed.
+    """All-reduce the stage's gradient of `step` with the group, then answer ReduceFinished or ReduceFailed.
 
-    `contributors` have a gradient; the others of `group` only receive. Both sorted by PeerID. Replaces any reduction
-    in progress, but not the result of a finished one: keep that until this one is finished too, since a record may
-    still name it. The gradient itself stays as it is until ApplyStep or DiscardGradient.
+    `contributors` have a gradient, and the rest of `group` only receive. Both are sorted by PeerID. This replaces any
+    reduction in progress. The result of a finished one must be kept until this one finishes, since a record may still name
+    it. The local gradient stays unchanged until ApplyStep or DiscardGradient.
     """
 
     index: int
@@ -168,9 +168,9 @@ class StartReduce:
 
 @dataclass(frozen=True, slots=True)
 class ApplyStep:
-    """Apply the reduced gradient that this record names for our stage, then accumulate the next step from zero.
+    """Apply the reduced gradient that this record names for this stage, then accumulate the next step from zero.
 
-    Named by its hash, `record.stages[stage].gradient_hash`: a newer ballot may have reduced the same bytes again.
+    It is named by `record.stages[stage].gradient_hash`, because a newer ballot may have reduced the same bytes again.
     """
 
     record: Record
@@ -178,15 +178,15 @@ class ApplyStep:
 
 @dataclass(frozen=True, slots=True)
 class DiscardGradient:
-    """Fenced: accumulate the step in progress again, from zero."""
+    """This member was fenced: accumulate the current step again from zero."""
 
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """We host this stage from now on. Load its state of `record.step` from `donors`, then say StateLoaded.
+    """Host this stage from now on. Load its state of `record.step` from `donors`, then answer StateLoaded.
 
-    Comes again when we are moved to another stage, or must fetch anew after FetchFailed: drop what was loaded or
-    collected before. Steps committed meanwhile arrive as ApplyStep: buffer their gradients and apply them after loading.
+    It is repeated after a move to another stage or after FetchFailed; drop whatever was loaded or buffered before. Steps
+    committed in the meantime arrive as ApplyStep: buffer their gradients and apply them after loading.
     """
 
     record: Record
@@ -207,15 +207,15 @@ class Admitted:
 
 @dataclass(frozen=True, slots=True)
 class OfferState:
-    """Newcomers joined our stage: keep a snapshot of the state of this step for them."""
+    """Peers have joined this stage: keep a snapshot of this step's state for them."""
 
     step: int
-    newcomers: tuple[PeerID, ...]
+    joiners: tuple[PeerID, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Expelled:
-    """We are no member any more: join again with a new Ledger that says which state we hold."""
+    """This node is no longer a member. Rejoin with a new Ledger that declares the state it holds."""
 
     reason: str
     let_go: bool = False
@@ -225,14 +225,14 @@ class Expelled:
 
 @dataclass(frozen=True, slots=True)
 class Learned:
-    """A record became known: for the journal, the status and the trainers of this node."""
+    """A record was decided. It is for the journal, the status and this node's trainers."""
 
     record: Record
 
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """Publish an announcement on the run's topic. Whether anybody hears it does not matter."""
+    """Publish an announcement on the run's topic. Delivery is optional."""
 
     announcement: Announcement
 

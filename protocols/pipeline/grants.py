@@ -1,7 +1,7 @@
-"""What a trainer shows with every request to count, settle or claim: the lease by which it may, signed by the leader.
+"""Grants: leases signed by the leader, which a trainer presents with every request to count, settle or claim.
 
-Without, any stranger could have its own inventions counted, or close everybody's leases with one claim of a high
-generation. A grant is bound to its run, its trainer and its microbatches, so a copied one is of no use.
+Without them, any non-member could have arbitrary data counted, or close all leases with one claim of a high generation.
+A grant is bound to its run, trainer and microbatches, so a copy is useless.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Signature = Annotated[bytes, Size(0, 64)]
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """A leader's word that a trainer may work on these microbatches of a step."""
+    """The leader's signed permission for a trainer to work on these microbatches of a step."""
 
     lead: PeerID
     step: Natural
@@ -44,7 +44,7 @@ Verify: TypeAlias = Callable[[PeerID, bytes, bytes], bool]
 
 
 class Verifier:
-    """Checks each grant's signature once: it comes with every request."""
+    """Verifies grants. Each signature is checked once, although it comes with every request."""
 
     _CHECKED_MAX: Final = 4096
     """More than trainers have in flight at one member; what is forgotten is checked again, in 140 microseconds."""

@@ -1,4 +1,4 @@
-"""The newest records in a row, kept so that others can catch up."""
+"""The most recent records, kept so that other peers can catch up."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class History:
         return len(self._records)
 
     def add(self, record: Record) -> None:
-        """Append; a gap (an outsider hears only of some records) starts the row anew."""
+        """Append; a gap (a non-member hears only of some records) starts the row anew."""
         if self._records and record.index != self._records[-1].index + 1:
             self._records.clear()
         self._records.append(record)

@@ -1,13 +1,13 @@
-"""What the leader of one record does: deal work, watch coverage, have the step reduced, propose, count the accepts.
+"""The leader: assigns work, tracks coverage, starts the all-reduce, proposes the next record and counts the accepts.
 
-Rules of this file:
-  - A leader proposes at most one record per (index, ballot); all that comes before the proposal can be given up freely.
-  - It proposes a step record only when every member reported Reduced with equal hashes per stage, and a view record
-    when members must go (silent, leaving) or change (admitted, fenced, moved).
-  - It knows nothing for ever: tallies, leases and evaluations are rebuilt from what peers repeat.
+Rules:
+  - A leader proposes at most one record per (index, ballot). Everything before the proposal can be abandoned safely.
+  - It proposes a step record only when every member has reported Reduced, with equal hashes per stage. It proposes a
+    view record when members must be removed (silent, leaving) or changed (admitted, fenced, moved).
+  - It has no durable state: tallies, leases and evaluations are rebuilt from the messages that peers repeat.
 
-    DEALING --all covered--> REDUCING --all reduced--> PROPOSING --quorum accepted--> decided
-        '------- members must change ------------------^
+    ASSIGNING --all covered--> REDUCING --all reduced--> PROPOSING --quorum accepted--> decided
+        '------- members must change --------------------^
 """
 
 from __future__ import annotations
@@ -66,25 +66,25 @@ LeaderMessage: TypeAlias = (
 
 
 class Phase(enum.Enum):
-    """Where the leader is with the next record."""
+    """The leader's progress toward the next record."""
 
-    DEALING = "assigning work"
+    ASSIGNING = "assigning work"
     REDUCING = "reducing gradients"
     PROPOSING = "proposing"
 
 
 class Leader:
-    """The leader's half of a member. Lives as long as this peer leads, across records.
+    """The leader role of a member. It lasts as long as this peer leads, across records.
 
     Args:
-      pulse: shared with the member half: who was heard when.
+      pulse: The failure detector, shared with the member role.
     """
 
     def __init__(self, me: PeerID, settings: LedgerSettings, pulse: Pulse) -> None:
         self.me = me
         self.settings = settings
         self.ballot = Ballot(0, me)
-        self.phase = Phase.DEALING
+        self.phase = Phase.ASSIGNING
         self.leases = Leases(0, generation=0, known=True, all_ids=0, grace_s=0.0)
         self.evaluated: dict[int, float] = {}
         self._pulse = pulse
@@ -104,7 +104,7 @@ class Leader:
         self._proposal: Record | None = None
         self._accepted: set[PeerID] = set()
         self._decided: Record | None = None
-        self._deal_from_s = 0.0
+        self._assign_from_s = 0.0
         self._changed_at_s = -math.inf
         self._holds_back = self._urgent = False
         """A change of the members may wait for others to come; somebody is gone, so less long."""
@@ -118,7 +118,7 @@ class Leader:
     @property
     def calm(self) -> bool:
         """Nobody works and nothing is to be decided."""
-        return self.phase is Phase.DEALING and not (self.leases.held() or self._members.newcomers)
+        return self.phase is Phase.ASSIGNING and not (self.leases.held() or self._members.joiners)
 
     @property
     def wake_at_s(self) -> float:
@@ -141,7 +141,7 @@ class Leader:
         """Start leading the record after `record`.
 
         Args:
-          elected: we took over from another leader, so what it dealt is unknown.
+          elected: we took over from another leader, so what it assigned is unknown.
           inherited: what a promise obliges us to propose.
         """
         fresh_step = record.step + 1 != self.leases.step
@@ -154,10 +154,10 @@ class Leader:
         if fresh_step:
             self._open_step(now_s, record.step + 1, elected=elected)
         self.leases.raise_generation(first_generation(record.index, ballot.round))
-        self._deal_from_s = now_s + 2 * self.settings.heartbeat_s if elected else now_s
+        self._assign_from_s = now_s + 2 * self.settings.heartbeat_s if elected else now_s
         collects = not record.commits_step and len(view) >= _MANY_MEMBERS
         self._changed_at_s = now_s if collects else -math.inf
-        self.phase = Phase.DEALING
+        self.phase = Phase.ASSIGNING
         self._reducers = Reducers(self.me, view, stages=self.settings.stages)
         self._accepted = set()
         self._proposal = None
@@ -192,11 +192,11 @@ class Leader:
             case TallyReport():
                 return self._take_report(now_s, peer, message)
             case WorkWanted():
-                return self._deal(now_s, peer, message)
+                return self._assign(now_s, peer, message)
             case Evaluated():
                 return self._take_evaluation(now_s, peer, message)
             case JoinWanted():
-                return self._take_newcomer(now_s, peer, message)
+                return self._take_joiner(now_s, peer, message)
             case Reduced():
                 return self._take_reduced(now_s, peer, message)
             case ReduceStuck() if message.ballot.round == STALL_ROUND:
@@ -308,7 +308,7 @@ class Leader:
                     needed |= 1 << (self.settings.microbatches + index)
         return needed
 
-    def _deal(self, now_s: float, trainer: PeerID, wanted: WorkWanted) -> list[Effect]:
+    def _assign(self, now_s: float, trainer: PeerID, wanted: WorkWanted) -> list[Effect]:
         self._trainers.heard(now_s, trainer)
         if wanted.step != self.leases.step:
             self.leases.renew(now_s, trainer, 0, 0)  # a trainer behind: it wants to hear of records
@@ -316,7 +316,7 @@ class Leader:
         known = self.settings.microbatches + self.settings.evaluation_microbatches
         holding = unpack_ids(wanted.holding) & ((1 << known) - 1)
         lost = self.leases.renew(now_s, trainer, holding, wanted.seen)
-        ids, generation, fresh = self._deal_to(now_s, trainer, wanted.slots)
+        ids, generation, fresh = self._assign_to(now_s, trainer, wanted.slots)
         if not (ids or lost):
             return []
         lease = Lease(
@@ -330,18 +330,18 @@ class Leader:
         )
         return [Send(trainer, lease)]
 
-    def _deal_to(self, now_s: float, trainer: PeerID, slots: int) -> tuple[int, int, bool]:
-        """Deal, if this is a time to deal."""
-        if self.phase is not Phase.DEALING or self._record.step >= self.settings.steps:
+    def _assign_to(self, now_s: float, trainer: PeerID, slots: int) -> tuple[int, int, bool]:
+        """Assign, if this is a time to assign."""
+        if self.phase is not Phase.ASSIGNING or self._record.step >= self.settings.steps:
             slots = 0
-        if now_s < self._deal_from_s or not self._view.staffed(
+        if now_s < self._assign_from_s or not self._view.staffed(
             self.settings.stages, self._replicas_needed()
         ):
             slots = 0
-        return self.leases.deal(now_s, trainer, slots, self._needed() if slots else 0)
+        return self.leases.assign(now_s, trainer, slots, self._needed() if slots else 0)
 
     def _take_evaluation(self, now_s: float, trainer: PeerID, message: Evaluated) -> list[Effect]:
-        """Take the loss of a held-out microbatch, from the trainer it was dealt to only."""
+        """Take the loss of a held-out microbatch, from the trainer it was assigned to only."""
         bit = self.settings.microbatches + message.microbatch
         known = message.microbatch < self.settings.evaluation_microbatches
         if message.step != self.leases.step or not known:
@@ -380,14 +380,14 @@ class Leader:
         if report.leaving and peer != self.me and self.must_stay(peer):
             effects.append(Send(peer, self._heartbeat(stay=True)))
         due = self._holds_back and now_s >= self._changes_due_s()
-        complete = self.phase is Phase.DEALING and self._ready()
+        complete = self.phase is Phase.ASSIGNING and self._ready()
         news = due or complete or self._members.is_news(before, report)
         return effects + (self._review(now_s) if news else [])
 
     def _take_complaint(self, now_s: float, trainer: PeerID, awaited: PeerID) -> list[Effect]:
         """Evict the member that a stalled step waits for, if another replica can do its work."""
         upheld = (
-            self.phase is Phase.DEALING
+            self.phase is Phase.ASSIGNING
             and awaited != self.me
             and self.leases.held_by(trainer) & self._needed()
             and self._members.is_replaceable(awaited)
@@ -402,7 +402,7 @@ class Leader:
 
     # --- members ---
 
-    def _take_newcomer(self, now_s: float, peer: PeerID, join: JoinWanted) -> list[Effect]:
+    def _take_joiner(self, now_s: float, peer: PeerID, join: JoinWanted) -> list[Effect]:
         if self._members.is_admitted(peer, join):
             return [Send(peer, Heartbeat(self._record.index, self._digest, self.ballot))]
         return self._review(now_s) if self._members.knock(now_s, peer, join) else []
@@ -440,13 +440,13 @@ class Leader:
         let_go: set[PeerID] = set()
         moved: dict[PeerID, int] = {}
         joining = False
-        if self.phase is Phase.DEALING:
+        if self.phase is Phase.ASSIGNING:
             if self._ready() and not (fenced or self._members.contribute(gone)):
                 # Whoever else comes or goes can do so by the record of the step, or right after it.
                 return self._start_reduce(now_s)
             let_go = self._members.leaving_now(gone)
             moved = self._members.to_move(gone | let_go, replicas=self._replicas_needed())
-            joining = bool(self._members.newcomers)
+            joining = bool(self._members.joiners)
         if gone or let_go or fenced or moved or joining:
             return self._propose_view(gone, fenced, moved, let_go)
         return []
@@ -459,7 +459,7 @@ class Leader:
     def _changes_due_s(self) -> float:
         """From when on the members may be changed again: a change waits for others to share its record. The less a step lacks,
         the less those wait that are gone, which is *urgent*; once it lacks nothing, nobody does."""
-        if self.phase is not Phase.DEALING or self._changed_at_s == -math.inf:
+        if self.phase is not Phase.ASSIGNING or self._changed_at_s == -math.inf:
             return -math.inf
         missing = self._needed().bit_count() / (_TAIL * self.settings.microbatches)
         share = min(1.0, missing) if self._urgent or not missing else 1.0

@@ -1,10 +1,10 @@
-"""Which trainer works on which microbatch: the leader's book. A lease saves work; correctness never rests on it.
+"""The leader's assignment of microbatches to trainers. Leases avoid duplicate work; correctness never depends on them.
 
-Rules of this file:
-  - A trainer holds a microbatch until the step commits, since a fence may make it necessary again. Only when nothing
-    else is left does an idle trainer get one that another has held for too long.
-  - What was dealt once is never *fresh* again: its next holder asks the members first what they counted.
-  - Generations only grow, across leads too: their high bits are the index and the ballot round of the leader.
+Rules:
+  - A trainer holds a microbatch until the step commits, since a fence may require it again. An idle trainer takes over
+    an overdue microbatch only when nothing else is left.
+  - A microbatch that was assigned once is never *fresh* again: its next holder first asks the members what they counted.
+  - Generations only grow, also across leaders: their high bits are the leader's record index and ballot round.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import ids_of
 
 TRAINERS_MAX: Final = 16384
-"""As many as a run may have members; more are told nothing until others fall silent."""
+"""The limit on a run's members. Further trainers get no reply until others fall silent."""
 _COUNTER_BITS: Final = 20
 _ROUND_BITS: Final = 12
 _DOUBLINGS_MAX: Final = 6
 
 
 def first_generation(index: int, ballot_round: int) -> int:
-    """Return a number above every generation dealt under an older index, or under this one in an earlier round."""
+    """Return a number above every generation of an older index, or of an earlier round of this one."""
     return ((index << _ROUND_BITS) + min(ballot_round, (1 << _ROUND_BITS) - 1)) << _COUNTER_BITS
 
 
 @dataclass(slots=True)
-class _Dealt:
-    """The last time a microbatch was dealt or adopted."""
+class _Assignment:
+    """The last time that a microbatch was assigned or adopted."""
 
     since_s: float
     times: int = 1
@@ -41,14 +41,14 @@ class Leases:
     """The leases of one step under one leader.
 
     Args:
-      step: the step whose microbatches are dealt.
-      known: whether this leader has dealt the step from its beginning; if not, nothing is fresh.
-      grace_s: how long a lease may be on its way before its trainer must have confirmed it.
-      lease_s: how long a trainer may hold a microbatch while another is idle.
+      step: The step whose microbatches are assigned.
+      known: Whether this leader has assigned the step from its start. If not, no microbatch is fresh.
+      grace_s: How long a lease may be in flight before its trainer must confirm it.
+      lease_s: How long a trainer may hold a microbatch while another is idle.
     """
 
     __slots__ = (
-        "_dealt",
+        "_assigned",
         "_generation",
         "_grace_s",
         "_held",
@@ -79,32 +79,32 @@ class Leases:
         self._held_by_any = 0
         self._none_overdue_until_s = -math.inf
         self._unseen: dict[PeerID, dict[int, tuple[int, float]]] = {}
-        self._dealt: dict[int, _Dealt] = {}
+        self._assigned: dict[int, _Assignment] = {}
 
     def raise_generation(self, generation: int) -> None:
-        """Follow a new index: later leases must outrank any that a rival lead dealt under an older one."""
+        """Move to a new index, so that later leases outrank any that a rival leader assigned under an older one."""
         self._generation = max(self._generation, generation)
         self._none_overdue_until_s = -math.inf  # what is needed may have changed
 
     def held(self) -> int:
-        """The microbatches somebody holds."""
+        """The microbatches that some trainer holds."""
         return self._held_by_any
 
     def held_by(self, trainer: PeerID) -> int:
         return self._held.get(trainer, 0)
 
     def renew(self, now_s: float, trainer: PeerID, holding: int, seen: int) -> int:
-        """Take a trainer's word for what it holds, and adopt what nobody else holds; return what somebody else does.
+        """Record the microbatches that a trainer reports. Adopt the unheld ones, and return those held by others.
 
-        What was dealt in a generation it has not seen is on its way, or was lost: it stays reserved for `grace_s`.
+        A lease of a generation that the trainer has not seen is in flight or lost. It stays reserved for `grace_s`.
         """
         if trainer not in self._held and len(self._held) >= TRAINERS_MAX:
             return 0
         on_its_way = 0
         unseen = self._unseen.get(trainer)
         if unseen:
-            for microbatch, (generation, dealt_s) in list(unseen.items()):
-                if generation > seen and now_s - dealt_s <= self._grace_s:
+            for microbatch, (generation, assigned_s) in list(unseen.items()):
+                if generation > seen and now_s - assigned_s <= self._grace_s:
                     on_its_way |= 1 << microbatch
                 else:
                     del unseen[microbatch]
@@ -114,38 +114,39 @@ class Leases:
             lost = holding & ~before & self._held_by_any
             holding &= ~lost
             for microbatch in ids_of(holding & ~before):
-                self._dealt.setdefault(microbatch, self._dealt_now(now_s))
+                self._assigned.setdefault(microbatch, self._assigned_now(now_s))
             self.touched |= holding
         self._hold(trainer, holding | on_its_way & before)
         return lost
 
     def extend(self, now_s: float, ids: int, most_s: float) -> None:
-        """Restart the clocks of microbatches that a member is working on, up to `most_s` after they were dealt."""
+        """Restart the timers of microbatches that a member is computing, up to `most_s` after their assignment."""
         for microbatch in ids_of(ids & self._held_by_any):
-            dealt = self._dealt[microbatch]
-            dealt.extended_s = min(now_s - dealt.since_s, most_s)
+            assigned = self._assigned[microbatch]
+            assigned.extended_s = min(now_s - assigned.since_s, most_s)
 
     def _hold(self, trainer: PeerID, ids: int) -> None:
-        """Note what a trainer holds; nobody else holds any of it."""
+        """Record a trainer's microbatches, none of which another trainer holds."""
         self._held_by_any = self._held_by_any & ~self._held.get(trainer, 0) | ids
         self._held[trainer] = ids
 
     def expire(self, trainer: PeerID) -> None:
-        """Take back what a silent trainer holds."""
+        """Revoke the leases of a silent trainer."""
         self._held_by_any &= ~self._held.pop(trainer, 0)
         self._unseen.pop(trainer, None)
 
     def trainers(self) -> list[PeerID]:
         return list(self._held)
 
-    def deal(self, now_s: float, trainer: PeerID, slots: int, needed: int) -> tuple[int, int, bool]:
-        """Lease up to `slots` of the `needed` microbatches that nobody holds; fresh ones first, never mixed.
+    def assign(
+        self, now_s: float, trainer: PeerID, slots: int, needed: int
+    ) -> tuple[int, int, bool]:
+        """Lease up to `slots` of the unheld `needed` microbatches: fresh ones first, never mixed with others.
 
-        When all are held, those held for too long are taken over, the trainer's own included: asking the members again
-        finds out what it has lost sight of.
+        If all are held, overdue ones are reassigned, including the trainer's own: its new claim recovers lost replies.
 
         Returns:
-          (ids, generation, fresh); ids is 0 when there is nothing to deal.
+          (ids, generation, fresh). `ids` is 0 if there is nothing to assign.
         """
         if slots <= 0 or trainer not in self._held:
             return 0, self._generation, True
@@ -168,27 +169,27 @@ class Leases:
         unseen = self._unseen.setdefault(trainer, {})
         for microbatch in ids_of(chosen):
             unseen[microbatch] = (self._generation, now_s)
-            dealt = self._dealt.get(microbatch)
-            times = dealt.times + 1 if dealt is not None else 1
-            self._dealt[microbatch] = self._dealt_now(now_s, times)
+            assigned = self._assigned.get(microbatch)
+            times = assigned.times + 1 if assigned is not None else 1
+            self._assigned[microbatch] = self._assigned_now(now_s, times)
 
-    def _dealt_now(self, now_s: float, times: int = 1) -> _Dealt:
+    def _assigned_now(self, now_s: float, times: int = 1) -> _Assignment:
         due_s = now_s + self._lease_s
         self._none_overdue_until_s = min(self._none_overdue_until_s, due_s)
-        return _Dealt(now_s, times)
+        return _Assignment(now_s, times)
 
     def _overdue(self, now_s: float, needed: int) -> int:
-        """Return what has been held for too long; each time it is dealt again it may take twice as long.
+        """Return the overdue microbatches. Each reassignment doubles a microbatch's timeout.
 
-        Every trainer that asks in vain leads here, so what was found in vain is not looked for again.
+        Every idle trainer's request leads here, so an empty result is cached.
         """
         if now_s < self._none_overdue_until_s:
             return 0
         overdue, next_s = 0, math.inf
         for microbatch in ids_of(needed):
-            dealt = self._dealt[microbatch]
-            lease_s = self._lease_s * 2 ** min(dealt.times - 1, _DOUBLINGS_MAX)
-            due_s = dealt.since_s + dealt.extended_s + lease_s
+            assigned = self._assigned[microbatch]
+            lease_s = self._lease_s * 2 ** min(assigned.times - 1, _DOUBLINGS_MAX)
+            due_s = assigned.since_s + assigned.extended_s + lease_s
             if now_s > due_s:
                 overdue |= 1 << microbatch
             else:

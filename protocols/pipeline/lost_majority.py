@@ -1,15 +1,14 @@
-"""When the members of a run that cannot go on give up their lives in it, to agree on how it goes on. Pure cores.
+"""Decides when the members of a stuck run roll back to their checkpoints.
 
-To end one's life as a member is always safe: a crash does the same. Who has done so comes back from its disk
-(protocols.pipeline.restart).
+Ending one's membership is always safe, because a crash does the same. The node then resumes from disk (`restart`).
 
-**Too few are left to decide** (`Outlived`, at every member). A member without a majority waits: the others may be cut off from it, and decide. But who comes back from its disk says with
-that that its life as a member is over. Once the lives that may go on are no quorum, nobody decides anything in this term
-any more.
+**Too few members are left** (`LostMajority`, at every member). A member without a majority waits, since the others may be
+partitioned from it and still deciding. But a node that returns from disk proves that its former incarnation has ended.
+Once the incarnations that may still be alive form no quorum, this term can decide nothing more.
 
-**A stage's state is lost, and others decide** (`LostStages`, at the leader). All holders of a stage were killed, so nobody has its
-newest state; they are members again, without it, and have older steps on their disks. When no other holder has come for a
-while, the leader tells all members to go back to their disks (`GoBack`), where they find the newest step that is whole.
+**A stage's state is lost** (`LostStages`, at the leader). All replicas of a stage crashed and rejoined with only older
+checkpoints. If no peer brings the newest state in time, the leader tells all members to roll back (`GoBack`) to the newest
+complete checkpoint.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from murmura.protocols.pipeline.view import MEMBERS_MAX, Member, Record
 
 
 class LostMajority:
-    """The lives of members that are over, as those say themselves that are back."""
+    """The incarnations that have ended, as reported by the nodes that returned."""
 
     def __init__(self) -> None:
         self._over: set[Member] = set()
@@ -42,10 +41,10 @@ LOST_SILENCES: Final = 20.0
 
 
 class LostStages:
-    """The stages that members have on their disks, and since when the run needs that.
+    """The stages of which members have checkpoints, and how long the run has needed them.
 
     Args:
-      patience_s: how long a peer with the newest state is waited for.
+      patience_s: How long to wait for a peer with the newest state.
     """
 
     def __init__(self, *, patience_s: float) -> None:

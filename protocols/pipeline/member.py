@@ -1,18 +1,17 @@
-"""Agreement on records: one peer's part in it, as outsider, member, candidate or leader.
+"""Consensus on records: one peer's role as non-member, member, candidate or leader.
 
-Rules of this file:
-  - A record is decided by single-decree Paxos among the members that the record before it names (Lamport, "Paxos Made
-    Simple", 2001): ballots, promises, accepts. The leader named in record n owns ballot round 0 of record n + 1 and so
-    needs no promises; anybody who suspects it takes a higher round.
-  - A step record is proposed only when every member holds the reduced gradient of its stage, so whoever is a member
-    after it can apply it.
-  - All messages may be lost, late, repeated or reordered. Late ones are answered with the records the sender lacks.
-  - A member takes records only from members, and asks them when somebody the directory names claims to know more.
-    An outsider takes them from those the directory names, and from whom these point to as the leader.
+Rules:
+  - Each record is decided by single-decree Paxos among the members that the previous record names (Lamport, "Paxos Made
+    Simple", 2001). The leader named in record n owns ballot round 0 of record n + 1, so it needs no promises. A member
+    that suspects it takes a higher round.
+  - A step record is proposed only when every member holds its stage's reduced gradient, so all can apply it.
+  - Messages may be lost, late, repeated or reordered. A late one is answered with the records that its sender lacks.
+  - A member accepts records only from members, and queries them when a peer listed in the DHT claims to know more.
+    A non-member accepts them from peers listed in the DHT, and from the leader that these name.
 
-    outsider --record admits us--> member --suspects the leader--> candidate --quorum promised--> lead
-        ^                            |  ^---------a record is learned-------------'               |
-        '---expelled, missed a step--'                                                            '--> member
+    non-member --a record admits it--> member --suspects the leader--> candidate --quorum promised--> leader
+        ^                               |  ^---------a record is learned-------------'                  |
+        '----evicted, missed a step-----'                                                               '--> member
 """
 
 from __future__ import annotations
@@ -95,17 +94,17 @@ _ANYBODY_SENDS: Final = (JoinWanted, WorkWanted, Evaluated, RecordsWanted, Recor
 
 
 class Ledger:
-    """One node's side of the step ledger.
+    """One node's replica of the step ledger.
 
     Args:
-      me: our PeerID.
-      incarnation: random; a restarted node must not be taken for its former self.
-      rng: breaks symmetry between candidates; seeded by the simulator.
-      founder: create the run: we are its only member, hosting `stage` (or stage 0).
-      fits: the stages that this node can hold, the preferred one first; empty for any.
-      holds: the committed state this node still has from before it was expelled.
-      begins_with: the first record of a term that was agreed on without a ledger (protocols.pipeline.restart).
-      observer: never ask to join; follow the records, as the trainer of a node that hosts nothing needs.
+      me: This node's PeerID.
+      incarnation: A random number that distinguishes a restarted node from its earlier process.
+      rng: Breaks symmetry between candidates. The simulator seeds it.
+      founder: Create the run as its only member, hosting `stage` (or stage 0).
+      fits: The stages that this node can hold, the preferred one first. Empty allows any.
+      holds: The committed state that this node kept when it was evicted.
+      begins_with: The first record of a term, as agreed by `restart`.
+      observer: Follow the records without joining, for the trainer of a node that hosts nothing.
     """
 
     def __init__(
@@ -134,7 +133,7 @@ class Ledger:
         self.record: Record | None = None
         self.view = View(())
         self.member: Member | None = None
-        """Our own entry in the newest view we know; None as an outsider."""
+        """Our own entry in the newest view we know; None as a non-member."""
         self.tally = Tally(1, settings.microbatches)
         self.lead: Leader | None = None
         self.synced = False
@@ -207,7 +206,7 @@ class Ledger:
         return self._next_beat_s
 
     def knows(self, peer: PeerID) -> bool:
-        """Tell whether this peer is a member, or one that an outsider listens to: whom records may come from."""
+        """Tell whether this peer is a member, or one that a non-member listens to: whom records may come from."""
         sources = self._sources
         return sources.is_contact(peer) or peer in self.view or peer == sources.pointed_to
 
@@ -222,7 +221,7 @@ class Ledger:
         if grant.lead in self._leads:
             return None
         if grant.generation >= first_generation(self.record.index, self._promised.round):
-            # Dealt since, perhaps by a leader that we have not heard of yet.
+            # Assigned since, perhaps by a leader that we have not heard of yet.
             return Refusal(
                 "step-ahead", "the lease is from a leader that this node does not know yet", 0.05
             )
@@ -407,7 +406,7 @@ class Ledger:
         if decided is None:
             return []
         if self.record is None or decided.members != self.record.members:
-            self._sources.gossip.members_changed(decided.index)
+            self._sources.announcer.members_changed(decided.index)
         audience = self.lead.audience(decided)
         news = Records((decided,), decided.index)
         effects = self._learn(now_s, decided)
@@ -415,14 +414,14 @@ class Ledger:
         return effects + self._spread(now_s)
 
     def _spread(self, now_s: float) -> list[Effect]:
-        announcement = self._sources.gossip.due(now_s)
+        announcement = self._sources.announcer.due(now_s)
         return [Spread(announcement)] if announcement is not None else []
 
     def _hear(self, now_s: float, peer: PeerID, announcement: Announcement) -> list[Effect]:
-        """Somebody says that there is a record we may lack: a member asks those who can vouch for it, an outsider that one."""
+        """Somebody says that there is a record we may lack: a member asks those who can vouch for it, a non-member that one."""
         if self.record is not None and announcement.index <= self.record.index:
             return []
-        self._sources.gossip.remember(peer)
+        self._sources.announcer.remember(peer)
         if self.member is not None:
             return self._fall_behind(now_s, peer)
         if not self._sources.may_ask_around(now_s):
@@ -495,10 +494,10 @@ class Ledger:
             return [*effects, *self._expel("the other members continued without this node")]
         admitted = before is None or before.stage != member.stage
         effects += self._open_tally(record, member, admitted=admitted)
-        joined = self.view.newcomers(member.stage, record.index)
-        newcomers = tuple(peer for peer in joined if peer != self.me)
-        if newcomers and record.step > self.settings.first_step and self.synced and not admitted:
-            effects.append(OfferState(record.step, newcomers))
+        joined = self.view.joiners(member.stage, record.index)
+        joiners = tuple(peer for peer in joined if peer != self.me)
+        if joiners and record.step > self.settings.first_step and self.synced and not admitted:
+            effects.append(OfferState(record.step, joiners))
         if record.lead == self.me:
             return effects + self._go_on_leading(now_s, record)
         self.lead = None
@@ -527,13 +526,13 @@ class Ledger:
         self._reducing = Reducing()
         self._sources.caught_up()
         if self.member is not None:
-            self._sources.gossip.forget()
+            self._sources.announcer.forget()
         self.asked_to_stay = False
         self.waiting_because = ""
         self._pulse.watch(now_s, [record.lead])
 
     def _open_tally(self, record: Record, member: Member, *, admitted: bool) -> list[Effect]:
-        """Count on, or from zero: in a new step, as a newcomer, or fenced."""
+        """Count on, or from zero: in a new step, as a joining peer, or fenced."""
         fenced = member.since == record.index and not admitted
         effects: list[Effect] = []
         if admitted or record.step + 1 != self.tally.step:
@@ -814,7 +813,7 @@ class Ledger:
         return JoinWanted(self.incarnation, self.wanted_stage, self.holds, self.fits)
 
     def _knock(self, now_s: float) -> list[Effect]:
-        """As an outsider, ask the next contact to admit us; as an observer, to name the leader."""
+        """As a non-member, ask the next contact to admit us; as an observer, to name the leader."""
         if self.leaving and self.holds is None:
             return []
         knows_leader = self.record is not None and not self._pulse.suspects(

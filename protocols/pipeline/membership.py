@@ -1,6 +1,6 @@
-"""The members as their leader knows them: what they say, and who comes, goes, moves or starts the step again.
+"""The leader's view of the members: their reports, and pending admissions, removals, moves and fences.
 
-It knows nothing for ever: peers repeat what they have said. What is to change becomes so by a record, which the leader proposes.
+None of this is durable, because peers repeat their messages. A change takes effect with a record that the leader proposes.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ _FENCE_DOUBLINGS_MAX: Final = 2
 
 
 class Membership:
-    """Lives as long as its leader, across records.
+    """Pending membership changes. It lasts as long as its leader, across records.
 
     Args:
-      pulse: who was heard when.
+      pulse: The failure detector.
     """
 
     def __init__(self, me: PeerID, settings: LedgerSettings, pulse: Pulse) -> None:
         self.me = me
         self.settings = settings
         self.reports: dict[PeerID, TallyReport] = {}
-        self.newcomers: dict[PeerID, JoinWanted] = {}
+        self.joiners: dict[PeerID, JoinWanted] = {}
         self.coverage = Coverage(settings.stages, self.full)
         self._pulse = pulse
         self._record = Record(index=0, step=0, lead=me, members=())
@@ -82,7 +82,7 @@ class Membership:
                     self._fetch_patience.let_in(now_s, member.peer)
                 if member.peer in before:
                     self._fences.let_in(now_s, member.peer)
-        self.newcomers = {p: j for p, j in self.newcomers.items() if not self.is_admitted(p, j)}
+        self.joiners = {p: j for p, j in self.joiners.items() if not self.is_admitted(p, j)}
         self._speeds = {p: speed for p, speed in self._speeds.items() if p in view}
         reports = {} if fresh_step else self.reports
         self.reports = {
@@ -176,8 +176,8 @@ class Membership:
         """Somebody asks to be admitted. Returns whether that may change anything."""
         if not self._distrust.may_come(now_s, peer):
             return False
-        if len(self.newcomers) < _NEWCOMERS_MAX and self._patience.may_come(now_s, peer):
-            self.newcomers[peer] = join
+        if len(self.joiners) < _NEWCOMERS_MAX and self._patience.may_come(now_s, peer):
+            self.joiners[peer] = join
         return True
 
     # --- who goes ---
@@ -202,8 +202,8 @@ class Membership:
             for member in self._view.members
             if member.peer != self.me and self._pulse.suspects(now_s, member.peer)
         }
-        if self.newcomers:
-            gone |= {p for p in self.newcomers if p in self._view}
+        if self.joiners:
+            gone |= {p for p in self.joiners if p in self._view}
         for peer in sorted(self._found_false):
             if not self._distrust.may_come(now_s, peer) and self.is_replaceable(peer, gone):
                 gone.add(peer)
@@ -242,7 +242,7 @@ class Membership:
         if not leaving:
             return []
         nobody_stays = all(p in gone or p in leaving for p in self._view)
-        if nobody_stays and self.newcomers:
+        if nobody_stays and self.joiners:
             return []  # whoever comes in now may take over what we have
         staying = (member for member in self._view.members if member.peer not in gone)
         staffing = self._staffing.of(staying, step=step)
@@ -276,7 +276,7 @@ class Membership:
         }
 
     def starved(self, now_s: float) -> set[PeerID]:
-        """Newcomers whose fetch failed while somebody can still give the state.
+        """Joining peers whose fetch failed while somebody can still give the state.
 
         A fetch may fail as soon as it begins, so one that keeps failing begins again more and more rarely.
         """
@@ -299,7 +299,7 @@ class Membership:
         if (
             not (leaving or (unstaffed and self._record.step == self.settings.first_step))
             or gone
-            or self.newcomers
+            or self.joiners
         ):
             return {}
         if len(self.reports) < len(self._view):
@@ -309,7 +309,7 @@ class Membership:
 
     def _to_move_after_step(self, now_s: float, gone: set[PeerID]) -> dict[PeerID, int]:
         """A step's end is when moving costs no work: all gradients start from zero anyway."""
-        if self.newcomers:  # they go where they are needed most
+        if self.joiners:  # they go where they are needed most
             return {}
         move = self._staffing.reinforce()
         if move is not None:
@@ -330,12 +330,12 @@ class Membership:
     def after_changes(
         self, gone: set[PeerID], fenced: set[PeerID], moved: dict[PeerID, int]
     ) -> tuple[Member, ...]:
-        """Return the members after a record that changes them; newcomers are among them."""
+        """Return the members after a record that changes them; joining peers are among them."""
         index = self._record.index + 1
         members = changed(self._view.members, index, gone=gone, fenced=fenced, moved=moved)
         staffing = self._staffing.of(members, step=self._record.step)
-        for peer in sorted(self.newcomers):
-            join = self.newcomers[peer]
+        for peer in sorted(self.joiners):
+            join = self.joiners[peer]
             if len(members) < MEMBERS_MAX:
                 member = Member(peer, join.incarnation, staffing.stage_for(join), index)
                 members.append(member)

@@ -1,20 +1,19 @@
-"""Two histories of one run, and which of them ends when they meet. A pure core.
+"""Resolves a fork: decides which of two histories of a run ends when they meet.
 
-An operator's word begins a term without a majority, so others may have done the same elsewhere. Who is in such a history
-looks for those it has begun without (`Fork.absent`), and tells them the newest record of its run. When they are in another
-history, the shorter one is given up: each of its nodes joins the other run as a newcomer.
+An operator can force a term without a majority (`--new-epoch`), so others may have done the same elsewhere. A member of
+a forced history looks for the members that were absent (`Fork.absent`), and sends them its newest record. If they are in
+another history, the losing one is abandoned, and each of its nodes joins the other as a new peer.
 
-Rules of this file:
-  - A history gives way only if an operator's word has begun it since the two parted. One that members have agreed on never
-    does, whatever anybody says; and one that a word has begun always gives way to it.
-  - Of two that words have begun the one with the more steps stays; of equal ones the one with the larger term, that is nonce.
-  - A member whose run has lost its majority, as when the others have given way already, asks those that it was in a run with,
-    and follows them.
-  - Only those are believed that the word was about: members of the last common record that were not there, and only about a
-    run that they are members of themselves. What a stranger says, or a member of our own run, changes nothing.
-  - What they say is believed: records are not signed, and nothing here proves a step. See docs/decisions.md.
-  - The decision is each node's own, so nodes of one side may differ for a moment, and both sides may give way at once. Nothing
-    is lost by that: who is not let in comes back from its disk (protocols.pipeline.restart).
+Rules:
+  - Only a history that was forced since the fork can lose. One agreed by a quorum always wins, whatever a peer claims.
+  - Of two forced histories, the one with more steps wins. The larger term, that is the larger nonce, breaks ties.
+  - A member whose history has lost its majority, for example because the others have already left it, queries its
+    former fellow members and follows them.
+  - Only absent members of the last common record are believed, and only about a history of which they are members.
+    Claims of non-members, or of members of this history, change nothing.
+  - Their claims are not verified: records are unsigned, and nothing proves a step. See docs/decisions.md.
+  - Each node decides alone, so one side may briefly disagree, and both sides may yield at once. That loses nothing:
+    a node that is not admitted resumes from disk (`restart`).
 """
 
 from __future__ import annotations
@@ -32,21 +31,21 @@ _ANSWER_SILENCES: Final = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """Tell a peer the newest record of our run."""
+    """Send a peer the newest record of this history."""
 
     peer: PeerID
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Ask a peer whether it is in a run that goes on: ours does not."""
+    """Ask a peer whether its history is making progress, because this one is not."""
 
     peer: PeerID
 
 
 @dataclass(frozen=True, slots=True)
 class GiveWay:
-    """Leave this run, and join the one of this record as a newcomer."""
+    """Abandon this history, and join that of this record as a new peer."""
 
     record: Record
 
@@ -55,7 +54,7 @@ MergeEffect: TypeAlias = Call | Ask | GiveWay
 
 
 class Merge:
-    """One member's part in it, for as long as it is one."""
+    """One member's fork resolution. It lasts as long as the membership."""
 
     def __init__(self, me: PeerID, silence_s: float, stages: int, *, now_s: float) -> None:
         self._me = me

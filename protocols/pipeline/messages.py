@@ -1,6 +1,6 @@
-"""What members and trainers tell each other. One-way casts; each may be lost, repeated or late without harm.
+"""The one-way messages (casts) between members and trainers. Each may safely be lost, repeated or late.
 
-Tags are part of the wire form: adding a message adds a tag, an old tag never changes its meaning.
+Tags are part of the wire format: a new message gets a new tag, and an old tag never changes its meaning.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Stages = Annotated[tuple[Annotated[int, Range(0, 1023)], ...], Size(0, 1024)]
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """Leader -> members and trainers: I lead; this is the newest record. Anyone else -> asker: ask this leader."""
+    """Leader -> members and trainers: the newest record. From any other peer, it redirects the receiver to the leader."""
 
     index: Natural
     digest: Digest
@@ -61,7 +61,7 @@ class Heartbeat:
 
 @dataclass(frozen=True, slots=True)
 class TallyReport:
-    """Member -> lead: what my gradient contains by now. Cumulative, so any later one replaces it."""
+    """Member -> leader: the microbatches in my gradient. It is cumulative, so any later report replaces it."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("fits",)
 
@@ -80,7 +80,7 @@ class TallyReport:
 
 @dataclass(frozen=True, slots=True)
 class Speed:
-    """Member -> lead: what I could do at my stage alone. Only in runs that are rebalanced; repeated with each heartbeat."""
+    """Member -> leader: my throughput at my stage. Sent with each heartbeat in runs that are rebalanced."""
 
     stage: Annotated[int, Range(0, 1023)]
     microbatches_per_second: Annotated[float, Range(SPEED_MIN, SPEED_MAX)]
@@ -106,7 +106,7 @@ class Records:
 
 @dataclass(frozen=True, slots=True)
 class HeldState:
-    """The committed state an expelled member still has. It may be the last copy, when a partition took the rest."""
+    """The committed state that an evicted member still has. After a partition, it may be the last copy."""
 
     stage: Annotated[int, Range(0, 1023)]
     step: Natural
@@ -116,7 +116,7 @@ class HeldState:
 
 @dataclass(frozen=True, slots=True)
 class JoinWanted:
-    """Outsider -> lead: let me host a stage. Repeated until a record admits this incarnation."""
+    """Non-member -> leader: let me host a stage. Repeated until a record admits this incarnation."""
 
     ADDED: ClassVar[tuple[str, ...]] = ("fits",)
 
@@ -137,7 +137,7 @@ class Prepare:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """Member -> candidate: nothing below this ballot any more; this is what I had accepted (phase 1b)."""
+    """Member -> candidate: I refuse lower ballots from now on, and this is what I had accepted (phase 1b)."""
 
     index: Natural
     ballot: Ballot
@@ -148,7 +148,7 @@ class Promise:
 
 @dataclass(frozen=True)
 class Reduce:
-    """Leader -> members: stop counting, reduce these tallies within your stage."""
+    """Leader -> members: stop counting, and all-reduce the gradients of these tallies within your stage."""
 
     index: Natural
     ballot: Ballot
@@ -163,7 +163,7 @@ class Reduce:
 
 @dataclass(frozen=True, slots=True)
 class Reduced:
-    """Member -> lead: I hold the reduced gradient of my stage, or reject it (`rejections`)."""
+    """Member -> leader: I hold my stage's reduced gradient, or reject it (`rejections`)."""
 
     index: Natural
     ballot: Ballot
@@ -176,7 +176,7 @@ class Reduced:
 
 @dataclass(frozen=True, slots=True)
 class ReduceStuck:
-    """Member -> lead: I cannot finish reducing, or a microbatch (`stalls`), because of this peer."""
+    """Member -> leader: this peer blocks my all-reduce, or a microbatch (`stalls`)."""
 
     index: Natural
     ballot: Ballot
@@ -194,7 +194,7 @@ class Accept:
 
 @dataclass(frozen=True, slots=True)
 class Accepted:
-    """Member -> lead: I did (phase 2b)."""
+    """Member -> leader: I have accepted the record (phase 2b)."""
 
     index: Natural
     ballot: Ballot
@@ -212,14 +212,14 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class WorkWanted:
-    """Trainer -> lead: I can take this many more microbatches; these I hold. Also renews the leases held."""
+    """Trainer -> leader: the microbatches that I hold, and how many more I can take. It also renews my leases."""
 
     step: Natural
     slots: Annotated[int, Range(0, 4096)]
     holding: IdSet
     """Training microbatches, and after them (from bit `microbatches` on) the held-out ones."""
     seen: Natural = 0
-    """The newest lease generation received; what was dealt later is still on its way."""
+    """The newest lease generation received; what was assigned later is still on its way."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +239,7 @@ class Lease:
     counted: Annotated[tuple[MemberTally, ...], Size(0, MEMBERS_MAX)] = ()
     """Of what is not fresh: who said that it counted it."""
     signature: Signature = b""
-    """Of the grant (protocols.pipeline.grants) that is in this lease. The driver signs what its core deals."""
+    """Of the grant (protocols.pipeline.grants) that is in this lease. The driver signs what its core assigns."""
 
     def grant(self, leader: PeerID) -> Grant:
         """Return what the trainer shows to members."""
@@ -248,7 +248,7 @@ class Lease:
 
 @dataclass(frozen=True, slots=True)
 class Evaluated:
-    """Trainer -> lead: the loss of one held-out microbatch under the parameters of step - 1."""
+    """Trainer -> leader: the loss of one validation microbatch under the parameters of step - 1."""
 
     step: Natural
     microbatch: Natural
@@ -257,7 +257,7 @@ class Evaluated:
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """Leader -> everybody who listens on the run's topic: the members have changed, by this record."""
+    """Leader -> subscribers of the run's topic: this record has changed the membership."""
 
     index: Index
 

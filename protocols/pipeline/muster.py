@@ -1,4 +1,4 @@
-"""Who is back of those that a run needs to go on, and what people are told about the others. Pure."""
+"""Tracks which of the nodes that a run needs to resume have returned, and describes the missing ones to the user."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ _NAMES_SHOWN: Final = 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Muster:
-    """Who is there now, as one node sees it."""
+    """The nodes that are present, as one node sees them."""
 
     members: View
-    """They decide: those who left last."""
+    """The last members, which decide."""
     others: Collection[PeerID]
-    """They may have something to go on from."""
+    """Former members, which may have checkpoints."""
     present: Collection[PeerID]
     voting: Collection[PeerID]
-    """Those present that can read what they have voted."""
+    """The present nodes that can read their vote files."""
 
     @property
     def is_quorum(self) -> bool:

@@ -1,7 +1,7 @@
-"""How soon a peer is let in again. Every admission is a record, and a member that does not answer holds up a step.
+"""Exponential backoff for readmissions. Each admission takes a record, and an unresponsive member delays a step.
 
-The first time at once; after that each time twice as late as the time before, until it has been quiet for as long.
-So a peer that joins and falls silent, again and again, costs the others less and less.
+The first admission is immediate. Each later one waits twice as long as the last, until the peer has been quiet for that
+long. A peer that repeatedly joins and falls silent therefore costs the others less and less.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from murmura.protocols.ids import PeerID
 
 _DOUBLINGS_MAX: Final = 6
 _PEERS_MAX: Final = 4096
-"""Beyond it those let in longest ago are forgotten: strangers cannot fill the table."""
+"""Beyond it those let in longest ago are forgotten: non-members cannot fill the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,11 +23,11 @@ class _LetIn:
 
 
 class Patience:
-    """Who was let in lately.
+    """The peers that were admitted recently.
 
     Args:
-      wait_s: before the second time.
-      doublings_max: how often that may become twice as long.
+      wait_s: The delay before the second admission.
+      doublings_max: How often that delay may double.
     """
 
     __slots__ = ("_doublings_max", "_let_in", "_wait_s")

@@ -1,9 +1,9 @@
-"""Which stage a newcomer hosts, who moves to a stage in need, and who may leave.
+"""Placement: which stage a joining peer hosts, which member moves to an empty stage, and which may leave.
 
-Rules of this file:
-  - The state of a stage lives only in its synced members, so the last of them stays until another one has it.
-  - A member is moved only from a stage that keeps a synced member without it, and only to one where it can get the state.
-  - No node is given a stage that it says does not fit its memory.
+Rules:
+  - Only a stage's synced members have its state, so the last of them stays until another has fetched it.
+  - A member moves only from a stage that keeps a synced member, and only to one whose state is available.
+  - No node is assigned a stage that it reports as too large for its memory.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ def unknown(member: Member, speed: float | None = None) -> MemberStatus:
 
 
 class Staffing:
-    """The members by stage. Kept up to date member by member: a leader asks it at every report.
+    """The members by stage. Updates are incremental, because the leader consults it for every report.
 
     Args:
-      term, step: of the last record.
-      first_step: at this step every node can build the state of every stage by itself.
+      term, step: Those of the last record.
+      first_step: The step at which any node can build any stage's state by itself.
     """
 
     __slots__ = (
@@ -147,7 +147,7 @@ class Staffing:
     # --- who hosts what ---
 
     def stage_for(self, join: JoinWanted) -> int:
-        """Return the stage whose present state the newcomer holds, its own wish, or the slowest one that fits it."""
+        """Return the stage whose present state the joining peer holds, its own wish, or the slowest one that fits it."""
         if (
             join.holds is not None
             and (join.holds.epoch, join.holds.step) == (self.epoch, self.step)

@@ -1,6 +1,6 @@
-"""Who has been heard from lately. Suspicion is a guess: it says whom to ask next, and whom to propose to go on without.
+"""The failure detector. A suspicion is only a guess, used to choose whom to query and whose removal to propose.
 
-What follows from it is decided by a quorum; a member that was wrongly suspected joins again.
+A quorum decides the consequences, and a member that was wrongly suspected rejoins.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.links import IsRelayed, nobody_is_relayed
 
 PEERS_MAX: Final = 32768
-"""Twice the members a run may have. Beyond it the longest silent are forgotten, so strangers cannot fill the table."""
+"""Twice the members a run may have. Beyond it the longest silent are forgotten, so non-members cannot fill the table."""
 _RELAYED_SILENCES: Final = 4
 """A relayed connection breaks with its relay, and for each attempt at hole punching. Waiting for the
 next one costs less than removing the member and admitting it again."""
 
 
 class Pulse:
-    """Arrivals per peer.
+    """The time of each peer's last message.
 
     Args:
-      silence_s: a peer not heard for this long is suspected.
+      silence_s: A peer that is silent for this long is suspected.
     """
 
     __slots__ = ("_down", "_heard_s", "_looked_s", "_pace", "_relayed", "is_relayed", "silence_s")

@@ -1,4 +1,4 @@
-"""The members while the gradients of a step are reduced, as their leader sees them: who is done, and who is stuck on whom."""
+"""The leader's view of an all-reduce: which members have finished, and which are blocked by whom."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _SQUARED_NORM_MAX: Final = 1e100
 
 
 class Reducers:
-    """Of one view. A new one begins with each record."""
+    """The all-reduce status of one view's members. Each record has a new one."""
 
     __slots__ = ("_me", "_progress", "_stages", "_view", "advanced_s", "done", "given_up", "stuck")
 

@@ -1,8 +1,8 @@
-"""A member's part in reducing one step, over all the ballots of one record.
+"""A member's state in the all-reduce of one step, across all ballots of one record.
 
-Rules of this file:
+Rules:
   - The tally is frozen from the first Reduce until the next record, so every ballot reduces the same gradients.
-  - A finished result stays usable under later ballots: a record is accepted and applied by the hash of its bytes.
+  - A finished result stays valid under later ballots, because a record names it by its hash.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from murmura.protocols.pipeline.view import Ballot, View
 
 
 class Reducing:
-    """What we were asked to reduce for the next record, and what came of it."""
+    """The reduction requested for the next record, and its results."""
 
     __slots__ = ("_asked", "_finished", "_hashes")
 

@@ -1,31 +1,30 @@
-"""How a run goes on that has lost all of its members at once: on which step, with whom, agreed once. A pure core.
+"""Resuming a run that has lost all its members: consensus on the step and the new members.
 
-Each node that comes back with checkpoints tells what it has: the members of the newest record that it knows, and those it
-was with since its oldest checkpoint. A quorum of the members that the newest record of all names decides the first record
-of the next term: it goes on from the newest step of which every stage is on somebody's disk, with the nodes that hold it.
+Each returning node offers its checkpoints to the members of its newest record, and to all members since its oldest
+checkpoint. A quorum of the members of the newest record overall decides the first record of the next term. That term
+resumes from the newest step for which every stage is on some disk, with the nodes that hold it.
 
-Rules of this file:
-  - Deciding is single-decree Paxos, one instance per term. What a node promises or accepts is on its disk before it is
-    sent (`WriteVote`), so a node that loses power again cannot take it back. Who cannot read its vote does not vote again
-    (`Disk.may_vote`) until it has been in the run.
-  - A node that loses power while it waits comes back as the same member (`Disk.incarnation`): it has been in no run since,
-    so it has nothing to forget, and a first record that names it is still about it.
-  - The acceptors are the members of the newest record. A quorum of them that is back from the disk means that no quorum
-    of the old term lives; so the old term decides nothing any more.
-  - A run that all have left in good order ends with a record that names nobody: those it lets go decide.
-  - A first record whose members have gone again, before anybody went on from it, is still the newest record: its own
-    members decide the term after it.
-  - A checkpoint counts if it is of the newest record's history: of its term, or of a step at or before its beginning.
-    All others were overtaken; a node that has only those joins as a newcomer.
-  - What an operator's word has begun is a history of its own (protocols.pipeline.term); checkpoints of another one never count.
-  - Replicas with different files for one step cannot both be right: the file that most have is taken, the others join.
-  - Members of the newest record that we know are listened to, and believed, as everywhere in the ledger. So are those that
-    left before them, but only about what they have, and where nothing is lost by it (protocols.pipeline.companions).
+Rules:
+  - Each term is one instance of single-decree Paxos. A node persists its promises and accepts before it sends them
+    (`WriteVote`), so another crash cannot retract them. A node that cannot read its vote abstains (`Disk.may_vote`) until
+    it has been in the run again.
+  - A node that crashes while it waits returns with the same incarnation (`Disk.incarnation`). It has been in no run since,
+    so it has forgotten nothing, and a first record that names it remains valid.
+  - The acceptors are the members of the newest record. If a quorum of them has returned from disk, no quorum of the old
+    term is alive, so the old term can decide nothing more.
+  - If all members left gracefully, the last record names no members. Those that it released decide.
+  - A first record whose members failed before any later record is still the newest, and its members decide the next term.
+  - A checkpoint is usable if it belongs to the newest record's history: to its term, or to a step at or before the term's
+    start. All others are superseded, and a node that has only those joins as a new peer.
+  - A forced term starts a separate history (`term`). Checkpoints of another history are never usable.
+  - If replicas have different files for one step, the most common file wins, and the other replicas join as new peers.
+  - Members of the newest known record are trusted, as everywhere in the ledger. Former members are trusted only about
+    their checkpoints, and only where that loses nothing (`companions`).
 
-| phase | what ends it |
+| Phase | Ends when |
 |---|---|
-| waiting | a record that names us: we begin. The word of a member that the run goes on: we join |
-| joining | the shell says that we are in; or, after a while, nothing: waiting again |
+| waiting | A record names this node, which then starts; or a member reports that the run is in progress, and the node joins. |
+| joining | The shell reports the admission; or a timeout returns the node to waiting. |
 | done | |
 """
 
@@ -105,7 +104,7 @@ class Phase(enum.Enum):
 
 @dataclass(slots=True)
 class _Try:
-    """One ballot of ours."""
+    """One of this node's ballots."""
 
     ballot: Ballot
     until_s: float
@@ -117,7 +116,7 @@ class _Try:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """A step that is complete among those present, and who holds what of it."""
+    """A step that is complete among the present nodes, and which of them holds each stage."""
 
     step: int
     holders: Mapping[PeerID, int]
@@ -127,12 +126,12 @@ class _Plan:
 
 
 class Restart:
-    """One node's part in starting a run again.
+    """One node's role in resuming a run.
 
     Args:
-      incarnation: of the member that we shall be.
-      new_epoch: an operator's word that those who are back may go on without a quorum.
-      gives_way: our history ends, and we begin by joining another one (protocols.pipeline.merge).
+      incarnation: That of the member which this node will become.
+      new_epoch: The operator allows the present nodes to resume without a quorum.
+      gives_way: This node's history has lost a fork, so it starts by joining the other one (`merge`).
     """
 
     def __init__(

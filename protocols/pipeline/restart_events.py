@@ -1,4 +1,4 @@
-"""What the core that brings a run back hears and does, and what it finds on the disk."""
+"""The events and effects of the `restart` core, and the state that it reads from disk."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from murmura.protocols.schema import Natural
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vote:
-    """What an acceptor must not forget."""
+    """An acceptor's durable state."""
 
     epoch: Natural
     promised: Ballot
@@ -24,7 +24,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disk:
-    """What a node finds on its disk when it comes back."""
+    """What a returning node finds on its disk."""
 
     newest: Record
     """By term and index, of its journal, its checkpoints and its vote."""
@@ -61,7 +61,7 @@ class VoteWritten:
 
 @dataclass(frozen=True, slots=True)
 class InRun:
-    """The ledger says that we are a member."""
+    """The ledger has admitted this node."""
 
     now_s: float
 
@@ -74,7 +74,7 @@ Event: TypeAlias = Tick | Heard | VoteWritten | InRun
 
 @dataclass(frozen=True, slots=True)
 class Tell:
-    """Cast a message; never to ourselves."""
+    """Send a message to another peer."""
 
     peer: PeerID
     message: RestartMessage
@@ -82,21 +82,21 @@ class Tell:
 
 @dataclass(frozen=True, slots=True)
 class WriteVote:
-    """Have this on disk, then say VoteWritten. One after the other."""
+    """Persist this vote, then answer VoteWritten. Writes happen in order."""
 
     vote: Vote
 
 
 @dataclass(frozen=True, slots=True)
 class NoteTerm:
-    """A term began with this record, without us: keep that for the next time."""
+    """A term started with this record, without this node. Store the record for the next restart."""
 
     record: Record
 
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """We are a member by this record: load this checkpoint and go on."""
+    """This record makes the node a member: load this checkpoint and resume."""
 
     record: Record
     offer: Offer
@@ -104,7 +104,7 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """The run goes on without us: join it as a newcomer. Comes again with False when that leads to nothing."""
+    """The run is in progress without this node: join it as a new peer. Repeated with False if that fails."""
 
     wanted: bool
 

@@ -1,6 +1,6 @@
-"""What nodes tell each other when all of them are back from the disk. One-way casts of the service `restart`.
+"""The one-way messages of the `restart` service, between nodes that have returned from disk.
 
-Each may be lost, repeated or late: a node repeats what it has to say until it is in the run.
+Each may be lost, repeated or late. A node repeats its messages until it is in the run.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Offer:
 
 @dataclass(frozen=True, slots=True)
 class Back:
-    """I am back, I am in no run yet, and this is what I have."""
+    """I have restarted, I am in no run yet, and these are my checkpoints."""
 
     incarnation: Natural
     newest: Record
@@ -44,7 +44,7 @@ class Back:
 
 @dataclass(frozen=True, slots=True)
 class RestartPrepare:
-    """Promise me to take no lower ballot for this term."""
+    """Promise to refuse lower ballots for this term."""
 
     epoch: Natural
     ballot: Ballot
@@ -82,14 +82,14 @@ class RestartRefused:
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """A term begins with this record. Who is named in it, in this incarnation, goes on from its disk."""
+    """A term starts with this record. The incarnations that it names resume from their checkpoints."""
 
     record: Record
 
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """Answer to Back: the run goes on, and this is its newest record. Begin with it if it names you, else join."""
+    """Reply to Back: the run is in progress, and this is its newest record. Start with it if it names you, or else join."""
 
     record: Record
 
@@ -101,7 +101,7 @@ RestartMessage: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class GoBack:
-    """The leader to all members: a stage's state is lost, and is on disks; end this life and go back to yours, as I do."""
+    """Leader -> members: a stage's state survives only in checkpoints. End your membership and roll back, as I do."""
 
     index: Index
     """Of the newest record: members that know a newer one are in a run that went on."""

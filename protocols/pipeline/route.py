@@ -1,9 +1,9 @@
-"""The way of one microbatch: forward through the stages, backward down again, counted once at each.
+"""The route of one microbatch: forward through the stages, then backward, counted once at each stage.
 
-Pure bookkeeping for protocols.pipeline.trainer. What is known is where the tensors are: `input s` is what stage s
-takes, `gradient s` is the loss's gradient with respect to stage s's output (the last stage needs none: it has the
-loss). They are kept until the step commits, so any stage can be asked again. One that is gone with whoever kept it is
-computed once more, by the stage that had made it.
+This is the bookkeeping of `trainer`, and tracks only which tensors exist. `input s` is the input of stage s, and
+`gradient s` is the gradient of the loss with respect to its output. The last stage computes the loss, so it needs none.
+Tensors are kept until the step commits, so that any call can be repeated. A tensor that is lost with its holder is
+recomputed by the stage that produced it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Kind: TypeAlias = Literal["forward", "backward", "loss", "evaluate"]
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """The next request a route needs."""
+    """The next request that a route needs."""
 
     kind: Kind
     stage: int
@@ -30,7 +30,7 @@ class Hop:
 
 @dataclass(frozen=True, slots=True)
 class CountedAt:
-    """A member said that it counted us, when it had learned the records up to `index`."""
+    """A member reported that it counted the microbatch, when it knew the records up to `index`."""
 
     peer: PeerID
     index: int
@@ -38,7 +38,7 @@ class CountedAt:
 
 @dataclass(frozen=True, slots=True)
 class Unsettled:
-    """A request to count whose fate is unknown: the member must be asked before anybody else counts."""
+    """A request to count with an unknown outcome. It must be settled before another replica may count."""
 
     peer: PeerID
     incarnation: int
@@ -47,7 +47,7 @@ class Unsettled:
 
 @dataclass(slots=True)
 class Backoff:
-    """When to ask again: soon at first, then twice as late each time, at once when something new is learned."""
+    """Exponential backoff between retries. New information resets it."""
 
     at_s: float = -math.inf
     _failures: int = 0
@@ -66,12 +66,12 @@ class Backoff:
 
 @dataclass(slots=True)
 class Route:
-    """Where one microbatch is.
+    """The progress of one microbatch.
 
     Args:
-      microbatch: bit in the lease; from `microbatches of a step` on it is a held-out one, only evaluated.
-      grant: the lease by which we may have it counted.
-      held_out: forward only.
+      microbatch: Its bit in the lease. Validation microbatches are numbered after those for training.
+      grant: The lease that allows it to be counted.
+      held_out: It is for validation, and takes only the forward pass.
     """
 
     microbatch: int
@@ -79,19 +79,20 @@ class Route:
     grant: Grant
     held_out: bool
     began_s: float = math.inf
-    """When we were dealt it, with nothing done yet; else inf."""
+    """When it was assigned, if no work had been done on it; otherwise inf."""
     inputs: set[int] = field(default_factory=lambda: {0})
     """Stages whose input is known."""
     gradients: set[int] = field(default_factory=set)
     forwarded: dict[int, PeerID] = field(default_factory=dict)
-    """Who did the forward of a stage: it may have kept what the backward needs."""
+    """The replica that ran each stage's forward pass, and may have cached its activations."""
     counted: dict[int, CountedAt] = field(default_factory=dict)
     unsettled: dict[int, Unsettled] = field(default_factory=dict)
     voided: set[int] = field(default_factory=set)
-    """Stages whose count of us was void once."""
+    """Stages whose count of this microbatch was voided once."""
     doubtful: dict[int, set[PeerID]] = field(default_factory=dict)
-    """Stages whose count of us was void again, and the replicas to ask first whether they have us: another trainer may have
-    been given us meanwhile, and counting twice would have one of the two fenced again."""
+    """Stages whose count was voided again, with the replicas to query first. Another trainer may have had the microbatch
+    counted meanwhile, and a duplicate would get one of the two replicas fenced again.
+    """
     evaluated: float | None = None
     asking: int | None = None
     """The call in flight; a route makes one at a time."""
@@ -113,7 +114,7 @@ class Route:
         return len(self.counted) == self.stages
 
     def next_hop(self) -> Hop | None:
-        """Return what to ask next, once every fate is settled; None when finished."""
+        """Return the next request, once no attempt is unsettled. None means that the route is finished."""
         if self.finished:
             return None
         last = self.stages - 1
@@ -127,7 +128,7 @@ class Route:
         return self._forward_to(stage) or Hop(kind, stage, count=stage not in self.counted)
 
     def _forward_to(self, stage: int) -> Hop | None:
-        """Return the next forward on the way to a stage's input; None when that is known."""
+        """Return the next forward pass needed for a stage's input, or None if that is known."""
         if stage in self.inputs:
             return None
         known = max(below for below in self.inputs if below < stage)

@@ -1,4 +1,4 @@
-"""`[pipeline]` of the run file: how a step is cut into stages and microbatches (SWARM, arXiv:2301.11913)."""
+"""The run file's `[pipeline]` table: how a step is split into stages and microbatches (SWARM, arXiv:2301.11913)."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ class PipelineSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pipeline:
-    """A run of this mode in the numbers that its cores and shells count in."""
+    """The sizes of a pipeline run, derived from `[pipeline]` and `[training]`."""
 
     stages: int
     microbatches: int

@@ -1,9 +1,9 @@
-"""Whom one peer may learn records from, and whether it believes that there are some that it lacks.
+"""Which peers a node accepts records from, and when it believes that it is behind.
 
-Rules of this file:
-  - A member takes records only from members. That there are newer ones anybody may claim: it costs one question.
-  - That a member has missed too much to catch up, and so gives up its place, is not decided by one peer's claim alone where
-    others could make it, too; nor while a quorum follows this member, or while its leader knows of nothing newer.
+Rules:
+  - A member accepts records only from members. Any peer may claim that newer ones exist, which costs one query.
+  - A member gives up its place if it is too far behind to catch up. One peer's claim is not enough for that if others
+    could confirm it, while a quorum follows this member, or while its leader knows of nothing newer.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import random
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.announcements import Gossip
+from murmura.protocols.pipeline.announcements import Announcer
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import View
@@ -25,7 +25,7 @@ _BEHIND_SILENCES: Final = 4
 
 
 class Sources:
-    """Of one peer. Its view is given with each question."""
+    """One peer's sources of records. Each query passes in the current view."""
 
     def __init__(
         self,
@@ -38,11 +38,11 @@ class Sources:
     ) -> None:
         self.me = me
         self.settings = settings
-        self.gossip = Gossip(settings.silence_s / 2)
+        self.announcer = Announcer(settings.silence_s / 2)
         self.contacts: tuple[PeerID, ...] = ()
         """Whom the directory names."""
         self.pointed_to: PeerID | None = None
-        """Who is the leader, as somebody says that an outsider listens to."""
+        """Who is the leader, as somebody says that a non-member listens to."""
         self.claimants: set[PeerID] = set()
         """Who says that there are records we lack, and since when somebody does."""
         self.behind_since_s = -math.inf
@@ -58,11 +58,11 @@ class Sources:
         self.contacts = contacts[:_CONTACTS_MAX]
 
     def is_contact(self, peer: PeerID) -> bool:
-        return peer in self.contacts or peer in self.gossip.spreaders
+        return peer in self.contacts or peer in self.announcer.spreaders
 
     def next_contact(self) -> PeerID | None:
-        """Return whom an outsider asks next."""
-        contacts = dict.fromkeys((*self.gossip.spreaders, *self.contacts))
+        """Return whom a non-member asks next."""
+        contacts = dict.fromkeys((*self.announcer.spreaders, *self.contacts))
         contacts.pop(self.me, None)
         if not contacts:
             return None
@@ -96,7 +96,9 @@ class Sources:
             return []
         others = [m.peer for m in view.members if m.peer not in (self.me, claimant)]
         if claimant in self.contacts and self._hears_nobody(now_s, view):
-            self._claim(now_s, claimant)  # no member is left to ask: perhaps the stranger is right
+            self._claim(
+                now_s, claimant
+            )  # no member is left to ask: perhaps the non-member is right
         return self._rng.sample(others, min(3, len(others)))
 
     def _claim(self, now_s: float, peer: PeerID) -> None:

@@ -1,6 +1,7 @@
-"""Whether a record may follow another one, as every member checks it alike: who the members are, and that a step counts all once.
+"""Checks whether a record may follow another: its membership, and that a step counts each microbatch once.
 
-What was found stays beside the record, by what it was compared with: thousands of simulated members share one.
+All members apply the same check. Its result is cached on the record, per predecessor, because thousands of simulated
+members share one object.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""What one member's gradient of one step contains: each microbatch at most once, whatever is asked twice.
+"""The tally: the microbatches in one member's gradient of one step. Each counts at most once, even if requests repeat.
 
-Rules of this file:
-  - The gradient only grows. A microbatch leaves it with everything else, when the member is fenced.
-  - Every request to count carries an *attempt*; a member serves each attempt once and none below the highest it has
-    seen for that microbatch. So a repeated, late or overtaken request cannot count.
-  - "void" is a promise: not counted here, and never will be under an attempt up to that one.
+Rules:
+  - The gradient only accumulates. It is discarded as a whole when the member is fenced.
+  - Every request to count carries an *attempt*. A member serves each attempt once, and none below the highest that it
+    has seen for that microbatch, so a repeated, late or superseded request cannot count.
+  - "void" is a promise: the microbatch is not counted here, and never will be under this attempt or an earlier one.
 
     absent --begin--> counting --finish(True)--> counted
                           '-----finish(False)--> absent
@@ -33,11 +33,11 @@ class Work(enum.Enum):
     COUNT = "count"
     """Compute, and add the gradient."""
     RECOMPUTE = "recompute"
-    """Compute for the neighbours only: the gradient holds it already, or was not asked to."""
+    """Compute only for the adjacent stages: the microbatch is counted already, or counting was not requested."""
 
 
 class Settled(enum.Enum):
-    """What a member says of an attempt that its trainer lost sight of."""
+    """A member's answer about an attempt whose reply was lost."""
 
     VOID = "void"
     COUNTED = "counted"
@@ -47,8 +47,10 @@ class Settled(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why a request was not admitted. Nothing was counted, and nothing will be under its attempt; but for "step-ahead",
-    of which nobody keeps a note: a later copy may find its step open."""
+    """Why a request was refused. Nothing was counted, and nothing will be under its attempt.
+
+    The exception is "step-ahead", which is not recorded: a later copy of the request may find its step open.
+    """
 
     code: ErrorCode
     reason: str
@@ -56,11 +58,11 @@ class Refusal:
 
 
 class Tally:
-    """One member's counting of one step.
+    """One member's tally of one step.
 
     Args:
-      step: the optimizer step being accumulated.
-      microbatches: how many the step has.
+      step: The optimizer step being accumulated.
+      microbatches: The number of microbatches in the step.
     """
 
     __slots__ = ("_counting", "_floors", "counted", "fences", "frozen", "microbatches", "step")
@@ -71,13 +73,13 @@ class Tally:
         self.counted = 0
         self.frozen = False
         self.fences = 0
-        """Raised when the gradient is discarded: work begun before then may finish, and does not count."""
+        """Incremented when the gradient is discarded. Work that started earlier may finish, but does not count."""
         self._counting: dict[int, int] = {}
         self._floors: dict[int, Attempt] = {}
 
     @property
     def busy(self) -> bool:
-        """Something that counts is being computed."""
+        """Whether a microbatch that will count is being computed."""
         return bool(self._counting)
 
     def begin(self, step: int, microbatch: int, attempt: Attempt, *, count: bool) -> Work | Refusal:
@@ -116,9 +118,9 @@ class Tally:
         return True
 
     def settle(self, microbatch: int, attempt: Attempt) -> Settled:
-        """Close an attempt: after this answer, nothing up to it can begin to count any more."""
+        """Close an attempt. After this answer, neither it nor an earlier one can start counting."""
         if not 0 <= microbatch < self.microbatches:
-            return Settled.VOID  # and no floor: strangers must not make this table grow
+            return Settled.VOID  # and no floor: non-members must not make this table grow
         floor = self._floors.get(microbatch)
         if floor is None or floor < attempt:
             self._floors[microbatch] = attempt

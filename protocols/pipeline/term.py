@@ -1,10 +1,10 @@
-"""Terms of a run: how often it has gone on from checkpoints, and in which of its histories.
+"""Terms: how often a run has resumed from checkpoints, and in which history. Records store the term as `epoch`.
 
-    bits 50 ... 62   how often an operator's word has begun a term without a majority
-         20 ... 49   nonce of the last such word: tells apart what two operators began who did not know of each other
-          0 ... 19   how often since then members have agreed to go on
+    bits 50 ... 62   the number of terms that operators have forced without a majority
+         20 ... 49   a nonce of the last forced term, which distinguishes independent operators
+          0 ... 19   the number of terms that members have agreed on since then
 
-So a run of which nobody ever said that has the terms 0, 1, 2 …; and a later term of one history is always the larger one.
+A run that was never forced has the terms 0, 1, 2 and so on. Within one history, a later term is always larger.
 """
 
 from __future__ import annotations

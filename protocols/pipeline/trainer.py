@@ -1,11 +1,11 @@
-"""A trainer: takes leases, walks each microbatch through the stages, and knows who counted it where.
+"""The trainer: takes leases, routes each microbatch through the stages, and tracks which replicas counted it.
 
-Rules of this file:
-  - A microbatch is asked to be counted at a second replica only when the first said that it did not and will not
-    (an error, or "void"), or when a record removed or fenced the first.
-  - When a count turns out void, the other replicas are asked before it is repeated.
-  - Whatever fails is tried elsewhere until the step commits; the leader removes members that answer nobody.
-  - Tensors stay with the shell, under (microbatch, stage); the core only says which exist.
+Rules:
+  - A second replica is asked to count a microbatch only if the first has stated that it did not and will not (an error,
+    or "void"), or if a record has removed or fenced the first.
+  - If a count turns out to be void, the other replicas are queried before it is repeated.
+  - A failed call is retried at another replica until the step commits. The leader removes unresponsive members.
+  - The shell holds the tensors, keyed by (microbatch, stage). This core only tracks which exist.
 """
 
 from __future__ import annotations
@@ -57,17 +57,17 @@ from murmura.protocols.pipeline.wiring import Wiring, neighbours
 BACKWARD_SIZE: Final = 2.5
 """A backward call costs this many forward ones (the authors' backward_task_size_multiplier)."""
 _PAUSE_S: Final = 0.05
-"""Before asking the same question again of the same peer."""
+"""The delay before a request is repeated to the same peer."""
 _AHEAD_MAX: Final = 64
-"""A lease may come before the records that leader to it, this many."""
+"""How many records a lease may be ahead of this trainer."""
 
 
 class Trainer:
     """One node's trainer.
 
     Args:
-      in_flight: microbatches worked on at once in the beginning.
-      floor_s, ceiling_s: bounds of a request's deadline.
+      in_flight: The initial number of concurrent microbatches.
+      floor_s, ceiling_s: The bounds of a request's timeout.
     """
 
     def __init__(
@@ -100,11 +100,11 @@ class Trainer:
         self._floor_s = floor_s
         self._waits = Waits(ceiling_s)
         self._unreported: set[PeerID] = set()
-        """Members that told us of counts which the leader lacked when it last dealt work again."""
+        """Members that reported counts which the leader lacked when it last reassigned work."""
         self._want_at_s = -math.inf
 
     def handle(self, event: TrainerEvent) -> list[TrainerEffect]:
-        """Take one event; return what to do, in order."""
+        """Handle one event, and return its effects in order."""
         match event:
             case CallAnswered():
                 return self._answered(event)
@@ -127,7 +127,7 @@ class Trainer:
 
     @property
     def wake_at_s(self) -> float:
-        """When the next TrainerTick is due: to ask again what was put off, or the leader for work; never, if inf."""
+        """When the next TrainerTick is due, to retry a call or request work. It may be inf."""
         soonest_s = math.inf
         if self.lead is not None and self._record is not None and not self._is_silent():
             soonest_s = self._want_at_s
@@ -140,7 +140,7 @@ class Trainer:
         return soonest_s
 
     def learn_links(self, is_relayed: IsRelayed) -> None:
-        """Take peers that are reached through others for slower until they are measured."""
+        """Assume that relayed peers are slower, until they are measured."""
         self.is_relayed = is_relayed
         for wiring in self._wirings:
             wiring.is_relayed = is_relayed
@@ -152,7 +152,7 @@ class Trainer:
             self._want_at_s = -math.inf
 
     def _tick(self, now_s: float) -> list[TrainerEffect]:
-        """Ask again what is due, and renew the leases once a heartbeat, however often we are called."""
+        """Retry the calls that are due, and renew the leases at most once per heartbeat."""
         effects = self._advance_all(now_s)
         if now_s >= self._want_at_s and not self._is_silent():
             pace = self.settings.calm_pace if self._nothing_to_do() else 1
@@ -174,18 +174,18 @@ class Trainer:
         return [Send(self.lead, ReduceStuck(self._record.index + 1, ballot, peer))]
 
     def _is_silent(self) -> bool:
-        """We hold nothing and want nothing: there is nothing to tell the leader."""
+        """Whether this trainer neither holds nor wants work, and so has nothing to tell the leader."""
         return self.paused and not self.routes and not self._claims
 
     def _nothing_to_do(self) -> bool:
-        """No work can be dealt before another record, which we hear of: do not keep asking."""
+        """Whether no work can be assigned before the next record, so that polling is pointless."""
         record = self._record
         if record is None or self.routes or self._claims:
             return False
         return record.step >= self.settings.steps or not self._view.staffed(self.settings.stages)
 
     def _leave(self, now_s: float) -> list[TrainerEffect]:
-        """Give all back at once: a finished microbatch may be needed again, and nobody would be dealt it before the lease is overdue."""
+        """Return all leases now. A finished microbatch may be needed again, and would otherwise wait until it is overdue."""
         self.paused = True
         return self._start_step(self.step) + self._want_work(now_s, repeat=True)
 
@@ -193,7 +193,7 @@ class Trainer:
 
     def _learn(self, now_s: float, record: Record, leader: PeerID) -> list[TrainerEffect]:
         if self._record is not None and record.index < self._record.index:
-            return []  # an outsider, which we are after having been expelled, may first hear of an older one
+            return []  # a non-member, which we are after having been expelled, may first hear of an older one
         new_step = record.step + 1 != self.step
         hopes = new_step or leader != self.lead or self._nothing_to_do()
         self._record, self.lead = record, leader
@@ -254,12 +254,15 @@ class Trainer:
     def _is_repeated(self, stage: int) -> bool:
         """Tell whether the newest record has fenced all replicas of a stage, as it does when they disagree."""
         assert self._record is not None
-        fenced = self._view.newcomers(stage, self._record.index)
+        fenced = self._view.joiners(stage, self._record.index)
         return 1 < len(fenced) == len(self._view.replicas(stage))
 
     def _doubt(self, route: Route, stage: int) -> None:
-        """What we thought was counted is not, though the member is there. The first time it is done again. Should it be so again,
-        another trainer may have it as well: find out who else has counted it before it is done once more."""
+        """Handle a count that is void although its member remains.
+
+        The first time, the microbatch is recomputed. After that, another trainer may hold it too, so the other replicas
+        are queried first.
+        """
         route.counted.pop(stage, None)
         if stage in route.voided:
             route.doubtful[stage] = {member.peer for member in self._view.replicas(stage)}
@@ -278,8 +281,8 @@ class Trainer:
     # --- leases ---
 
     def _take_lease(self, now_s: float, peer: PeerID, lease: Lease) -> list[TrainerEffect]:
-        """Take what the leader deals. A forged lease would have us count under a generation that no real one ever outranks."""
-        if lease.step != self.step or peer != self.lead or not self._can_be_dealt(lease):
+        """Accept a lease from the leader. A forged one could carry a generation that no real lease ever outranks."""
+        if lease.step != self.step or peer != self.lead or not self._can_be_assigned(lease):
             return []
         if lease.ids:
             self._seen = max(self._seen, lease.generation)
@@ -296,7 +299,7 @@ class Trainer:
         return lost + effects + self._advance_all(now_s)
 
     def _claim(self, lease: Lease, grant: Grant, ids: int, before: dict[int, Route]) -> Claim:
-        """Have the members asked, at the stages at which the leader knows of nobody who has counted."""
+        """Send claims to the members of the stages at which the leader knows of no count."""
         self._unreported.clear()
         counted: dict[tuple[int, int], CountedAt] = {}
         for tally in lease.counted:
@@ -312,19 +315,19 @@ class Trainer:
         }
         return Claim(ids, grant, waiting, counted, before)
 
-    def _can_be_dealt(self, lease: Lease) -> bool:
-        """Tell whether its generation belongs to its record, and that to the present: an outsider may take a liar for the leader."""
+    def _can_be_assigned(self, lease: Lease) -> bool:
+        """Check that a lease's generation matches a recent record. A non-member may mistake a Byzantine peer for the leader."""
         assert self._record is not None
         first, end = first_generation(lease.index, 0), first_generation(lease.index + 1, 0)
         return lease.index <= self._record.index + _AHEAD_MAX and first <= lease.generation < end
 
     def _drop(self, ids: int) -> list[TrainerEffect]:
-        """Another trainer has been given these."""
+        """Drop microbatches that were reassigned to another trainer."""
         effects, before = self._suspend(ids)
         return [*effects, *(ReleaseTensors(index) for index in before)]
 
     def _not_newer(self, generation: int) -> int:
-        """Return the ids that a lease of this generation may begin: a repeated or late lease must not undo a newer one."""
+        """Return the microbatches that a lease of this generation may start. A repeated or late lease must not undo a newer one."""
         ids = (1 << (self.settings.microbatches + self.settings.evaluation_microbatches)) - 1
         for route in self.routes.values():
             if route.generation >= generation:
@@ -335,7 +338,7 @@ class Trainer:
         return ids
 
     def _suspend(self, ids: int) -> tuple[list[TrainerEffect], dict[int, Route]]:
-        """Stop what we do for these under an older lease; return the routes, whose tensors can be used again."""
+        """Cancel work on these microbatches under an older lease. Return their routes, whose tensors can be reused."""
         before: dict[int, Route] = {}
         for claim in self._claims:
             before |= {i: claim.before[i] for i in ids_of(claim.ids & ids) if i in claim.before}
@@ -367,7 +370,7 @@ class Trainer:
             self.routes[index] = route
 
     def _want_work(self, now_s: float, *, repeat: bool = False) -> list[TrainerEffect]:
-        """Tell the leader what we hold and how much more we can take."""
+        """Report this trainer's leases and free capacity to the leader."""
         if self.lead is None or self._record is None:
             return []
         active = sum(1 for route in self.routes.values() if not route.finished)
@@ -409,7 +412,7 @@ class Trainer:
         return effects
 
     def _wiring(self, stage: int) -> Wiring:
-        """The replicas of a stage by the newest record. Brought up to date when asked for: most stages are not, in most records."""
+        """Return a stage's replicas as of the newest record. They are updated lazily, since most go unused between records."""
         assert self._record is not None
         wiring = self._wirings[stage]
         if self._wired_at[stage] != self._record.index:
@@ -524,8 +527,10 @@ class Trainer:
         return self._hop_failed(event, call, call.route, call.hop)
 
     def _give_back(self, call: Call) -> list[TrainerEffect]:
-        """Our lease is not worth anything at a member any more: a later one is dealt, or the leader that dealt it is unknown
-        there. Work is wanted at the next tick: what we have dropped is dealt again, to whoever asks."""
+        """Drop a lease that a member refuses, because it is superseded or its leader is unknown there.
+
+        The next tick requests work, and the leader reassigns the dropped microbatches.
+        """
         if call.claim is None:
             assert call.route is not None
             self.routes.pop(call.route.microbatch, None)
@@ -607,7 +612,7 @@ class Trainer:
     def _doubt_answered(
         self, event: ClaimAnswered, call: Call, route: Route
     ) -> list[TrainerEffect]:
-        """A replica says whether its gradient has us after all."""
+        """Handle a replica's answer on whether it has counted the microbatch after all."""
         if event.pending:
             self._wait(event.now_s, route.retry)
             return []

@@ -1,4 +1,4 @@
-"""What a trainer keeps of a question until its answer comes."""
+"""A trainer's state for each call in flight."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Call:
 
 @dataclass(slots=True)
 class Claim:
-    """A lease that is not fresh: whoever may have counted its microbatches is asked before they start."""
+    """A lease that is not fresh. Its microbatches wait until every member that may have counted them has answered."""
 
     ids: int
     grant: Grant

@@ -1,4 +1,4 @@
-"""What a trainer's core takes and gives."""
+"""The events and effects of the trainer core."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class LeaseReceived:
 
 @dataclass(frozen=True, slots=True)
 class CallAnswered:
-    """A stage did what it was asked. `index`: the newest record it knew; `counted`: its gradient contains us."""
+    """A stage served a call. `index` is its newest record, and `counted` whether its gradient contains the microbatch."""
 
     now_s: float
     call: int
@@ -44,7 +44,7 @@ class CallAnswered:
 
 @dataclass(frozen=True, slots=True)
 class CallFailed:
-    """A stage refused: nothing was counted. `code` None: lost on the way, so nobody knows."""
+    """A stage refused a call, and counted nothing. If `code` is None, the call was lost and its outcome is unknown."""
 
     now_s: float
     call: int
@@ -76,7 +76,7 @@ class TrainerTick:
 
 @dataclass(frozen=True, slots=True)
 class NodeLeaves:
-    """This node is no member any more and will soon be gone: what it holds is for others."""
+    """This node has left the membership and is about to exit, so its leases should go to other trainers."""
 
     now_s: float
 
@@ -116,7 +116,7 @@ class AskStage:
 
 @dataclass(frozen=True, slots=True)
 class AskSettle:
-    """Ask what became of an attempt; answer SettleAnswered or CallFailed."""
+    """Query the outcome of an attempt; answer SettleAnswered or CallFailed."""
 
     call: int
     peer: PeerID
@@ -144,7 +144,7 @@ class CancelCall:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseTensors:
-    """The microbatch needs its tensors no more: committed, or leased to somebody else. None: all of them."""
+    """Free the tensors of a microbatch that was committed or reassigned. None frees all."""
 
     microbatch: int | None
 

@@ -1,9 +1,9 @@
-"""Members, quorums and records: the log that a run's members agree on, one record after the other.
+"""Members, quorums and records: the replicated log of a pipeline run.
 
-Rules of this file:
+Rules:
   - Record n names the members that decide record n + 1. Any two quorums of one view share a member.
-  - A member is a peer *in one incarnation*: a node that restarted without its memory is somebody else.
-  - A set of microbatches is an int, bit i for microbatch i; on the wire it is little-endian bytes.
+  - A member is a peer *in one incarnation*: a node that restarted without its memory is a different member.
+  - A set of microbatches is an int, with bit i for microbatch i. On the wire it is little-endian bytes.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ class StageCommit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fork:
-    """A term that an operator's word has begun without a majority. Others may have done the same elsewhere."""
+    """A term that an operator forced without a majority. Others may have done the same elsewhere."""
 
     epoch: Natural
     after: Natural
@@ -123,7 +123,7 @@ class Fork:
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """A term began at this step: what earlier ones had done after it was overtaken."""
+    """A term started at this step, which supersedes any later steps of earlier terms."""
 
     epoch: Natural
     step: Index
@@ -133,8 +133,8 @@ class Beginning:
 class Record:
     """One decision. A *view record* only changes the members; a *step record* also commits an optimizer step.
 
-    What takes a walk through all members is found out once and kept with the record: it is asked for again and again, and
-    every member of a simulated swarm asks the same object.
+    Results that take a pass over all members are cached on the record. They are needed often, and all members of a
+    simulated swarm share the object.
     """
 
     index: Index
@@ -224,7 +224,7 @@ class View:
         """Members of one stage, sorted by PeerID."""
         return self._by_stage.get(stage, [])
 
-    def newcomers(self, stage: int, index: int) -> list[PeerID]:
+    def joiners(self, stage: int, index: int) -> list[PeerID]:
         """Members of one stage that record `index` admitted or fenced."""
         if self._newest.get(stage, -1) < index:
             return []

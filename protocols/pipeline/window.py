@@ -1,7 +1,7 @@
-"""How many microbatches a trainer works on at once: as many as the way takes, and one or two that wait (TCP Vegas, SIGCOMM 1994).
+"""Congestion control for a trainer: enough microbatches in flight to fill the pipeline, plus one or two queued.
 
-Too few, and stages idle while messages travel. Too many wait before the slowest stage: whoever is given one of them is late when the
-step ends, and everybody waits for it.
+With too few, stages idle while messages travel. With too many, they queue at the slowest stage, and the step's end waits
+for them. The method is that of TCP Vegas (SIGCOMM 1994).
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _SHORT_S: Final = 5.0
 
 
 class Window:
-    """Follows how long microbatches take.
+    """Adapts the number of microbatches in flight to their latency.
 
     Args:
-      first: how many at the beginning.
+      first: The initial number.
     """
 
     def __init__(self, first: int) -> None:

@@ -1,12 +1,12 @@
-"""Stochastic wiring: which replica of a stage gets the next request.
+"""Stochastic wiring: chooses the replica of a stage that gets the next request.
 
-The one that is expected to answer first, with what it has of ours already: so a slow one is given nothing that a fast one,
-busy as it is, does sooner, and nobody waits for it at the end of a step. Among equals it is the one with the smallest load: the sum of
-expected seconds that it has been given, charged when a request is dispatched, not when it is answered (SWARM, arXiv:2301.11913,
-section 3.2, which goes by the load alone).
+It is the replica expected to answer first, given this trainer's requests that it already has. A straggler thus gets no
+work that a busy but fast replica would finish sooner, and does not delay the end of a step. Ties go to the smallest load:
+the total expected seconds of a replica's requests, charged at dispatch. SWARM (arXiv:2301.11913, section 3.2) uses the
+load alone.
 
-A replica that does not answer in time has too much to do, or is gone. Asking it again at the same pace would keep it busy
-with answers that nobody waits for, so it gets half as many requests at once and twice the time, as TCP does it.
+A replica that times out is overloaded or gone. Retrying at the same rate would keep it busy with abandoned requests, so,
+as in TCP, its concurrency is halved and its timeout doubled.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from murmura.protocols.pipeline.view import View
 EMA_ALPHA: Final = 0.1
 """The authors' constant: about the last ten requests count."""
 _ALIKE: Final = 1.25
-"""Answers that are expected within so many times the soonest are as good: then the loads decide, so that not all trainers choose alike."""
+"""Expected latencies within this factor of the best are a tie. Load then decides, so that trainers spread out."""
 _RECENT: Final = 16
 WINDOW_MAX: Final = 64.0
-"""Requests of one trainer at one replica: more than any trainer has in flight unless it was told to."""
+"""The limit on one trainer's requests at one replica. It exceeds the default number in flight."""
 _CONNECTIONS: Final = 256
 _NEIGHBOURS_MIN: Final = 8
 _DOUBLINGS_MAX: Final = 16
 
 
 def neighbours(stages: int) -> int:
-    """How many replicas of one stage a trainer works with: it cannot hold a connection to each of thousands."""
+    """The number of a stage's replicas that a trainer uses. It cannot stay connected to thousands."""
     return max(_NEIGHBOURS_MIN, _CONNECTIONS // stages)
 
 
@@ -51,7 +51,7 @@ class _Replica:
     outstanding: int = 0
     window: float = WINDOW_MAX
     timeouts: int = 0
-    """In a row."""
+    """Consecutive timeouts."""
     recent_s: list[float] = field(default_factory=list)
 
     def took(self, seconds: float, size: float) -> None:
@@ -62,12 +62,12 @@ class _Replica:
 
 
 class Wiring:
-    """The replicas of one stage as one trainer sees them.
+    """One trainer's view of the replicas of one stage.
 
     Args:
-      rng: breaks ties, so that trainers do not all start with the same replica.
-      most: replicas to work with.
-      floor_s, ceiling_s: bounds of the deadline of one request.
+      rng: Breaks ties, so that trainers do not all start with the same replica.
+      most: The maximum number of replicas to use.
+      floor_s, ceiling_s: The bounds of a request's timeout.
     """
 
     def __init__(self, rng: random.Random, *, most: int, floor_s: float, ceiling_s: float) -> None:
@@ -80,9 +80,9 @@ class Wiring:
         self.is_relayed: IsRelayed = nobody_is_relayed
 
     def update(self, view: View, stage: int) -> None:
-        """Follow the view. A newcomer starts at the largest load: it is tried, but not given everything.
+        """Update the replicas from a view. If there are many, use a random sample.
 
-        Of many replicas a trainer knows some, drawn at random.
+        A new replica starts at the largest load, so that it is tried but not flooded.
         """
         load_s = max((replica.load_s for replica in self._replicas.values()), default=0.0)
         for peer in list(self._replicas):
@@ -104,11 +104,11 @@ class Wiring:
     def choose(
         self, now_s: float, size: float, *, later: float = 0.0, charged: PeerID | None = None
     ) -> PeerID | None:
-        """Pick a replica for a request of `size` (samples, backward counted 2.5 times) and charge it.
+        """Choose and charge a replica for a request of `size` samples. A backward pass counts 2.5 times.
 
         Args:
-          later: of another request that will follow it there, charged as well.
-          charged: who was charged for this one already, and gets it if it can take any.
+          later: The size of a request that will follow at the same replica, and is charged now.
+          charged: The replica already charged for this request, which gets it if it has capacity.
         """
         known = self._replicas.get(charged) if charged is not None else None
         if known is not None and known.barred.at_s <= now_s and known.outstanding < known.window:
@@ -166,7 +166,7 @@ class Wiring:
         del replica.recent_s[:-_RECENT]
 
     def bar(self, now_s: float, peer: PeerID, pause_s: float) -> None:
-        """Leave a replica alone for a while, longer each time: it said busy, or failed."""
+        """Back off exponentially from a replica that was busy or failed."""
         replica = self._replicas.get(peer)
         if replica is not None:
             replica.barred.wait(now_s, first_s=pause_s, longest_s=self._floor_s / 2)
@@ -193,7 +193,10 @@ class Wiring:
         return len(self._replicas) == 1 or deadline_s >= self._ceiling_s
 
     def _speed(self, peer: PeerID, replica: _Replica) -> float:
-        """Return the seconds for a request of size 1. Who was never measured is taken for the best of the others, so that it is tried; slower through a relay."""
+        """Return the expected seconds for a request of size 1.
+
+        An unmeasured replica is assumed to match the best one, so that it is tried, or to be slower if it is relayed.
+        """
         if replica.seconds_per_size is not None:
             return replica.seconds_per_size
         return self._quickest() * (RELAYED_FACTOR if self.is_relayed(peer) else 1.0)

@@ -1,4 +1,4 @@
-"""A node's voice and ear on its run's topic: what its ledger spreads goes out, what others spread goes to its ledger."""
+"""Connects the ledger's announcements to the run's GossipSub topic."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ ANNOUNCEMENTS_TOPIC: Final = "rumours"
 
 
 class Announcements:
-    """Publishes and listens while `run` runs.
+    """Publishes and receives announcements while `run` is running.
 
     Args:
-      heard: told of every announcement that is one, and of who spread it.
+      heard: Called with each well-formed announcement and its sender.
     """
 
     def __init__(

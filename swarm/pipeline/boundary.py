@@ -1,4 +1,4 @@
-"""How a stage's activations and their gradients become what travels, and back. What that is, `swarm.pipeline.shapes` says."""
+"""Encodes and decodes the activations and gradients between stages. `shapes` defines the wire format."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8
 
 
 class Boundary:
-    """Between the stages of one run."""
+    """The codec between the stages of one run."""
 
     def __init__(self, run: RunSpec, thread: ComputeThread) -> None:
         self._run = run

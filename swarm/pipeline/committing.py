@@ -1,4 +1,4 @@
-"""A stage's part in committing a step: its gradient is summed with that of the replicas, and kept until the step is decided."""
+"""A stage's side of a commit: all-reduces its gradient with the other replicas, and keeps the result until the step is decided."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ log = logging.getLogger(__name__)
 
 
 class Committing:
-    """One reduction at a time; a new one ends the one before.
+    """Runs one reduction at a time. A new one cancels the previous one.
 
     Args:
-      state: has the stage, and takes the step that is committed.
-      feed: takes what came of a reduction.
+      state: Holds the stage, and applies the committed step.
+      feed: Receives the outcome of each reduction.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class Committing:
         self._check = check
         self._scope: trio.CancelScope | None = None
         self._reduced: dict[bytes, ReducedGradient] = {}
-        """By hash, of the next record only: what a record that is learned may name."""
+        """The reduced gradients that the next record may name, by hash."""
 
     def start(self, asked: StartReduce, nursery: trio.Nursery) -> None:
         self.stop()
@@ -55,12 +55,12 @@ class Committing:
             self._scope = None
 
     def forget(self) -> None:
-        """Nothing that we have reduced can be committed any more."""
+        """Drop the reduced gradients, which can no longer be committed."""
         self.stop()
         self._reduced.clear()
 
     def apply(self, record: Record) -> None:
-        """Take the step that this record commits, which we have reduced."""
+        """Apply the reduced gradient that this record commits."""
         assert self._state.stage is not None
         reduced = self._reduced[record.stages[self._state.stage].gradient_hash]
         self._reduced.clear()

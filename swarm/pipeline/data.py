@@ -1,4 +1,4 @@
-"""The text of a pipeline run, cut in microbatches."""
+"""The data of a pipeline run, split into microbatches."""
 
 from __future__ import annotations
 

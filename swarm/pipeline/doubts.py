@@ -1,4 +1,4 @@
-"""Peers that could not be reached are asked once more before anybody suspects them."""
+"""Probes an unreachable peer once more before it is reported as down."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _PROBE_S: Final = 1.0
 
 
 class Doubts:
-    """Those that are in doubt.
+    """The peers that are being probed.
 
     Args:
-      down: told of one that does not answer, and was not heard meanwhile.
+      down: Called with a peer that failed the probe and has sent nothing in the meantime.
     """
 
     def __init__(self, caller: Caller, *, down: Callable[[PeerID], None]) -> None:

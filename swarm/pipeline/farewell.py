@@ -1,4 +1,4 @@
-"""Who leaves tells those it was with the last record: when it is gone perhaps nobody else can."""
+"""A leaving node sends the last record to its former fellow members, since it may be the only one that can."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ answer; one that is gone is found out at once."""
 
 
 class Farewell:
-    """Knows the members before and after the last record."""
+    """Tracks the members before and after the last record."""
 
     def __init__(self, me: PeerID, caller: Caller, rng: random.Random) -> None:
         self._me = me

@@ -1,4 +1,4 @@
-"""The memory that each stage of a pipeline takes. No torch here."""
+"""The memory forecast for each stage of a pipeline. Does not import torch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the node around a pipeline peer wants to hear of."""
+"""Callbacks from a pipeline peer to the node that runs it."""
 
 from __future__ import annotations
 

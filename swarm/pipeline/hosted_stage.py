@@ -1,11 +1,11 @@
-"""One stage as its peer holds it: a hosted module that is asked for forwards, backwards and losses of microbatches.
+"""One stage of the model, with its forward pass, backward pass, loss and optimizer step.
 
-Rules of this file:
-- Backward recomputes the forward unless that is kept (`swarm.pipeline.kept`), so any replica can answer any call.
-- Steps count from 0. `version` is the number of optimizer steps applied: the step this stage works on now.
-- What is counted is microbatches. How, and what a snapshot holds, is the hosted module's (`swarm.hosting.module`).
+Rules:
+  - The backward pass recomputes the forward pass unless it is cached (`kept`), so any replica can serve any call.
+  - Steps count from 0. `version` is the number of optimizer steps applied, and so the current step.
+  - Gradients accumulate per microbatch. `swarm.hosting.module` implements accumulation and snapshots.
 
-Letters: m microbatches in one call, B = m * sequences, T tokens, C = width, n parameters.
+Shapes: m microbatches in one call, B = m * sequences, T tokens, C = width, n parameters.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True, slots=True)
 class LossResult:
-    """What the last stage answers."""
+    """The result of the last stage."""
 
     losses: tuple[float, ...]
     """Mean over its tokens, one per microbatch, nats."""
@@ -66,9 +66,9 @@ def open_stage(run: RunSpec, stage: int, device: str, room_bytes: int = 0) -> Ho
 
 
 class HostedStage(HostedModule):
-    """A stage of the run's model, with everything that a training step changes.
+    """A stage of the run's model, with its gradient and optimizer state.
 
-    Replicas must stay equal bit by bit, also on a GPU beside one on a processor. So steps are done on the processor.
+    Replicas must stay bit-identical even if only some have a GPU, so optimizer steps run on the CPU.
     """
 
     module: StageModule

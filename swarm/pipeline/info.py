@@ -1,4 +1,4 @@
-"""What is known of the mode `pipeline` without torch."""
+"""The metadata of the `pipeline` mode. Does not import torch."""
 
 from __future__ import annotations
 

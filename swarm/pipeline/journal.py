@@ -1,4 +1,4 @@
-"""The journal of decided records on disk: what each step counted, and who was in. Append-only, bounded."""
+"""The journal: a bounded, append-only file of decided records, with each step's members and microbatches."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class Journal:
-    """Appends records to a file, each of them whole. Used from one thread."""
+    """Appends whole records to a file. Not thread-safe."""
 
     def __init__(self, path: Path, *, bytes_max: int = JOURNAL_BYTES_MAX) -> None:
         self._path = path

@@ -1,4 +1,4 @@
-"""Forwards whose activations are kept, so that the backward need not compute them again. Used from the compute thread alone."""
+"""A cache of forward activations, which saves the backward pass from recomputing them. Only the compute thread uses it."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ class _Forward:
 
 
 class KeptForwards:
-    """As many as there is room for, until their backward comes or the parameters change.
+    """Keeps each forward pass that fits, until its backward pass runs or the parameters change.
 
     Args:
-      room_bytes: for activations; 0 keeps none.
+      room_bytes: The size of the cache; 0 disables it.
     """
 
     def __init__(self, room_bytes: int) -> None:
@@ -74,7 +74,7 @@ def _tokens(x: Tensor) -> int:
 
 
 class _Measured(torch.autograd.graph.saved_tensors_hooks):
-    """Adds up what autograd keeps within the block; parameters, which are there anyway, do not count."""
+    """Measures the tensors that autograd saves within the block, excluding parameters."""
 
     def __init__(self) -> None:
         super().__init__(self._seen, lambda tensor: tensor)

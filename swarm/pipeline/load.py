@@ -1,4 +1,4 @@
-"""What a step asks of the nodes of a pipeline. No torch here."""
+"""The compute and traffic of one pipeline step, for `murmura plan`. Does not import torch."""
 
 from __future__ import annotations
 

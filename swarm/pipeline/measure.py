@@ -1,4 +1,4 @@
-"""How fast this machine computes the stages of a run: what `murmura bench` shows. Loads torch."""
+"""Measures this machine's throughput at each stage, for `murmura bench`. Imports torch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The shell of `protocols.pipeline.merge`: looks for other histories of the run while this node is a member of one."""
+"""The shell of `protocols.pipeline.merge`: looks for other histories of the run while this node is a member."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _LOOK_S: Final = 0.5
 
 
 class HistoryEndsError(Exception):
-    """Another history of this run stays: this node gives up its own, and joins. What raises it is begun again for that."""
+    """This node's history has lost a fork. The service that raises this is restarted, and joins the other history."""
 
     def __init__(self, ours: Record, theirs: Record) -> None:
         super().__init__(
@@ -38,10 +38,10 @@ class HistoryEndsError(Exception):
 
 
 class Merging:
-    """One member's part in it.
+    """Runs one member's fork resolution.
 
     Args:
-      ledger: the present one.
+      ledger: Returns the current ledger.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""A pipeline run as a mode: composes a peer with what the node gives, and says how it goes."""
+"""The `Mode` of a pipeline run: connects a peer to the node's resources, and reports its progress."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes t
 
 
 class LostMajorityError(Exception):
-    """This life in the run is over; the supervisor begins the next."""
+    """This membership has ended. The supervisor restarts the mode, which resumes from disk."""
 
 
 class PipelineMode:
@@ -194,7 +194,7 @@ class PipelineMode:
                 self._peer = self._resources = self._generation = None
 
     def _note_end(self, peer: PipelinePeer) -> None:
-        """When another history stays, this service fails, and is begun again as a newcomer to that one."""
+        """When another history stays, this service fails, and is begun again as a joining peer to that one."""
         if peer.merging.ended is not None:
             self._given_up = peer.merging.ended
             self._came_with = self._given_up.ours
@@ -307,7 +307,7 @@ class PipelineMode:
             "microbatches_in_flight": sum(
                 1 for route in peer.trainer.routes.values() if not route.finished
             ),
-            "tensors_held_bytes": peer.shell.bytes_held + peer.handing.used_bytes,
+            "tensors_held_bytes": peer.shell.bytes_held + peer.direct_transfer.used_bytes,
             "expulsions": peer.expulsions,
             "members_found_false": peer.found_false,
             "state_fetched_bytes": peer.state.fetched_bytes,
@@ -496,7 +496,7 @@ class PipelineMode:
         self._note_membership()
 
     def _note_membership(self) -> None:
-        """Members are in the directory; outsiders look there. One that has left does neither."""
+        """Members are in the directory; non-members look there. One that has left does neither."""
         member = self._peer is not None and self._peer.ledger.member is not None
         self._presence.announce(b"" if member else None)
         self._presence.search(searching=not member and not self._left.is_set())

@@ -1,4 +1,4 @@
-"""How fast a stage is computed here: measured at the work itself, so that it holds on a machine that others use, too."""
+"""A stage's throughput on this node. It is measured on real work, so it reflects other load on the machine."""
 
 from __future__ import annotations
 

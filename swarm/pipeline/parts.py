@@ -1,4 +1,4 @@
-"""A stage as a part: `stage/2`."""
+"""Stages as named model parts, such as `stage/2`."""
 
 from __future__ import annotations
 

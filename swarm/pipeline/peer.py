@@ -1,7 +1,7 @@
-"""One node's part in a pipeline run: feeds the cores, and does what they decide.
+"""One node in a pipeline run: feeds events to the cores and executes their effects.
 
-Everything here runs on the event loop and nothing decides: decisions are protocols.pipeline's, tensor work is the
-compute thread's.
+Everything here runs on the event loop. `protocols.pipeline` makes the decisions, and the compute thread does the tensor
+work.
 
     peers' casts --> Ledger --effects--> casts, reduction, the stage's state (swarm.pipeline.stage_state)
     records, leases, answers --> Trainer --effects--> calls to stages (swarm.pipeline.trainer_shell)
@@ -96,10 +96,10 @@ from murmura.swarm.driver import Driver
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.best import BEST_PREFIX
 from murmura.swarm.pipeline.committing import Committing
+from murmura.swarm.pipeline.direct_transfer import DirectTransfer, room_for_transfers
 from murmura.swarm.pipeline.doubts import Doubts
 from murmura.swarm.pipeline.farewell import Farewell
 from murmura.swarm.pipeline.gradient_check import GradientCheck
-from murmura.swarm.pipeline.handing import Handing, room_for_parcels
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.merging import HistoryEndsError, Merging
@@ -108,7 +108,7 @@ from murmura.swarm.pipeline.progress import ProgressService
 from murmura.swarm.pipeline.reduction import Reduction
 from murmura.swarm.pipeline.restarting import Restarting, RestartOptions
 from murmura.swarm.pipeline.rollback import Rollback
-from murmura.swarm.pipeline.second_opinion import SecondOpinion
+from murmura.swarm.pipeline.second_opinion import SpotChecker
 from murmura.swarm.pipeline.stage_host import HostCounters, StageHost
 from murmura.swarm.pipeline.stage_state import StageState, StateOwner
 from murmura.swarm.pipeline.tally_host import TallyHost
@@ -152,14 +152,14 @@ class PipelinePeer:
     """The ledger, the trainer and the hosted stage of one node.
 
     Args:
-      founder: create the run instead of joining it.
-      observer: host nothing; only train.
-      stage: the stage we would like to host; None leaves it to the leader.
-      in_flight: microbatches our trainer works on at once.
-      initial: of a run that goes on from the checkpoint of another.
-      given_up: whose history we have been in before, which ended: we join the other one.
-      fits, folder: see `PeerOptions`.
-      sign: with our identity: the leases that we deal as the leader.
+      founder: Create the run instead of joining it.
+      observer: Train without hosting a stage.
+      stage: The preferred stage. None leaves the choice to the leader.
+      in_flight: The number of concurrent microbatches of this node's trainer.
+      initial: The initial state of a run that starts from another run's checkpoint.
+      given_up: The history that this node has abandoned in order to join another.
+      fits, folder: See `PeerOptions`.
+      sign: Signs the leases that this node assigns as the leader.
     """
 
     def __init__(
@@ -261,11 +261,11 @@ class PipelinePeer:
         if initial is not None:
             initial.members = self._other_members
             initial.syncing = hooks.syncing
-        self.handing = Handing(
+        self.direct_transfer = DirectTransfer(
             me,
             caller,
             is_member=lambda peer: peer in self.ledger.view,
-            room_bytes=room_for_parcels(run, compute.room_bytes),
+            room_bytes=room_for_transfers(run, compute.room_bytes),
         )
         self.reduction = Reduction(
             me,
@@ -298,7 +298,7 @@ class PipelinePeer:
             feed=self.feed,
             unreachable=self.peer_unreachable,
         )
-        self.opinion = self.shell.opinion = SecondOpinion(
+        self.spot_checker = self.shell.spot_checker = SpotChecker(
             run,
             me,
             codec,
@@ -333,7 +333,7 @@ class PipelinePeer:
             nursery.start_soon(self.state.run)
             nursery.start_soon(self.state.pinned.run)
             nursery.start_soon(self.rollback.run)
-            nursery.start_soon(self.opinion.run)
+            nursery.start_soon(self.spot_checker.run)
             nursery.start_soon(self.progress.run)
             if self._founder:
                 await self._found()
@@ -730,7 +730,7 @@ class PipelinePeer:
             stage,
             compute=self._compute,
             codec=self._codec,
-            handing=self.handing,
+            direct_transfer=self.direct_transfer,
             counters=self.counters,
             grants=self._grants,
             ledger=lambda: self.ledger,

@@ -1,13 +1,13 @@
-"""Butterfly all-reduce of one stage's gradients among its replicas, over calls.
+"""Butterfly all-reduce of one stage's gradients among its replicas.
 
-The group's members cut the vector into one part each. A member pulls its part from every contributor, sums, and the
-others pull the sum from it: each gradient byte crosses the network twice per member, however many there are. Pulling
-lets an answer wait until its data is there, and nothing arrives that was not asked for.
+The vector is split into one part per member. Each member pulls its part from every contributor and sums it, and the others
+pull that sum. Each member thus transfers the gradient twice, whatever the group's size. Pulling lets a reply wait until
+its data is ready, and nothing arrives unrequested.
 
-Parts travel in chunks, each with its own deadline. A slow link therefore finishes, and a stalled one times out.
+Parts travel in chunks, each with its own timeout, so a slow link finishes and a stalled one times out.
 
-A leader that asks again, under the same ballot or a later one, begins a new exchange; whoever waited for the old one is
-answered from the new one, or is told that the record is decided.
+A repeated request from the leader, under the same or a later ballot, starts a new exchange. Calls that were waiting for
+the old one are answered from the new one, or told that the record is decided.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class ReductionFailedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ReducedGradient:
-    """What a finished reduction leaves behind, until its step is committed or given up."""
+    """The result of a reduction, kept until its step is committed or abandoned."""
 
     index: int
     ballot: Ballot
@@ -87,7 +87,7 @@ class ReducedGradient:
 
 @dataclass(slots=True)
 class _Exchange:
-    """One reduction, as the answering side sees it."""
+    """The state from which one reduction's calls are answered."""
 
     asked: StartReduce
     gradient: Tensor
@@ -101,7 +101,7 @@ class _Exchange:
     """(peer, summed) -> the part from an earlier release."""
 
     def chunks(self, part: int) -> list[slice]:
-        """Cut a part; positions are relative to it. An empty part is one chunk."""
+        """Split a part into chunks, with positions relative to it. An empty part is one chunk."""
         size = self.gradient[self.parts[part]].numel()
         shares = min(max(1, len(self.parts) - 1), _SHARES_MAX)
         step = CHUNK_BYTES // shares // self.gradient.element_size()
@@ -114,11 +114,11 @@ class _Exchange:
 
 
 class Reduction:
-    """Does the exchanges of one node, one at a time; answers the `reduce` service.
+    """Runs one node's exchanges, one at a time, and serves `reduce`.
 
     Args:
-      is_member: who may wait for us; a stranger is told to come back, which costs us nothing.
-      wait_s: how long one peer may take for one chunk.
+      is_member: Only members' calls may wait. Others are told to retry, which holds no resources.
+      wait_s: The timeout for one chunk from one peer.
     """
 
     def __init__(

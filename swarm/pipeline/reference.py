@@ -1,7 +1,7 @@
-"""The same model trained in one process on the same batches: what the swarm is compared with.
+"""Single-process training of the same model on the same batches: the baseline for the swarm.
 
-An independent witness on purpose. It shares the model, the data and the schedule with the swarm, but none of the code
-that stages, counts, averages, clips and steps: here torch's own AdamW and clipping do that.
+It is deliberately independent. It shares the model, data and schedule with the swarm, but none of the code for stages,
+accumulation, averaging, clipping and optimizer steps. It uses torch's own AdamW and clipping.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from murmura.swarm.models.registry import build_stage
 
 @dataclass(frozen=True, slots=True)
 class ReferenceResult:
-    """What one process made of the run."""
+    """The result of single-process training."""
 
     losses: tuple[float, ...]
     """Mean training loss of each step, before it was applied, nats per token."""

@@ -25,7 +25,7 @@ from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.pipeline.boundary import Boundary
-from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.direct_transfer import EncodedTensor
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.shapes import input_spec, output_spec, target_spec
 from murmura.swarm.pipeline.sketch import Sketcher
@@ -82,7 +82,7 @@ class Replay:
         length = batch.spec.shape[1] if run.has_examples else 0
         last = pipeline_of(run).stages - 1
 
-        async def ask(kind: Kind, stage: int, sent: Parcel) -> Parcel:
+        async def ask(kind: Kind, stage: int, sent: EncodedTensor) -> EncodedTensor:
             call = WorkCall(
                 kind=kind, step=self.step, stage=stage, microbatch=microbatch,
                 count=False, generation=0, attempt=0, length=length,
@@ -95,16 +95,16 @@ class Replay:
                     return (await self.shell.compute(peer, call, sent))[1]
             return (await self.shell.compute(fallback, call, sent))[1]
 
-        inputs: list[Parcel] = [(WireTensor(batch.spec, memoryview(batch.inputs)),)]
+        inputs: list[EncodedTensor] = [(WireTensor(batch.spec, memoryview(batch.inputs)),)]
         for stage in range(last):
             inputs.append(await ask("forward", stage, inputs[stage]))
-        back: Parcel = (WireTensor(batch.spec, memoryview(batch.targets)),)
+        back: EncodedTensor = (WireTensor(batch.spec, memoryview(batch.targets)),)
         for stage in range(last, here, -1):
             back = await ask("loss" if stage == last else "backward", stage, inputs.pop() + back)
         differentiate = partial(self._differentiate, inputs[here], back, length)
         return await self.compute.run_own(self.hosted.retrying, differentiate)
 
-    def _differentiate(self, sent: Parcel, back: Parcel, length: int) -> Tensor:
+    def _differentiate(self, sent: EncodedTensor, back: EncodedTensor, length: int) -> Tensor:
         run, stage = self.hosted.run, self.hosted.stage
         unpack = Boundary(run, self.compute).unpack_untrusted
         x = unpack(sent, input_spec(run, stage, 1, length), "input")

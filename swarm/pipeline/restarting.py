@@ -1,4 +1,4 @@
-"""The shell of `protocols.pipeline.restart`: what is on this node's disk, the vote file, and the casts of `restart`."""
+"""The shell of `protocols.pipeline.restart`: this node's checkpoints, its vote file and the `restart` service."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ _AGAIN_S: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class FromDisk:
-    """What a node comes back with."""
+    """The stored state of a returning node."""
 
     disk: Disk
     checkpoints: dict[bytes, Checkpoint]
@@ -78,7 +78,7 @@ class FromDisk:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartOptions:
-    """For a node that comes back with checkpoints."""
+    """The options of a node that returns with checkpoints."""
 
     found: FromDisk
     folder: Path
@@ -173,18 +173,18 @@ def _offer(checkpoint: Checkpoint) -> tuple[Offer, Record] | None:
 
 @dataclass(frozen=True, slots=True)
 class _Spend:
-    """From here on this node is in the run: who it was while it waited is over, and a vote that cannot be read, too."""
+    """The node is now in the run, so its waiting incarnation and any unreadable vote are retired."""
 
 
 _Write: TypeAlias = WriteVote | _Spend
 
 
 class Restarting:
-    """One node on its way back into a run of which nobody may be left.
+    """Brings one node back into a run that may have no members left.
 
     Args:
-      begin: called once with the record by which we are a member, and the checkpoint to load.
-      note: keeps a record in the journal.
+      begin: Called once, with the record that makes this node a member and the checkpoint to load.
+      note: Stores a record in the journal.
     """
 
     def __init__(

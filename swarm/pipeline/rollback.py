@@ -1,4 +1,4 @@
-"""The shell of `protocols.pipeline.lost_majority`: how a member of a run that cannot go on learns that, and tells the others."""
+"""The shell of `protocols.pipeline.lost_majority`: detects that a run must roll back, and tells the other members."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _TOLD_S: Final = 1.0
 
 
 class Member(Protocol):
-    """What is used of the peer."""
+    """The part of the peer's interface that a rollback uses."""
 
     ledger: Ledger
     draining: bool
@@ -37,7 +37,7 @@ class Member(Protocol):
 
 
 class Rollback:
-    """Sets `due` when this node is to give up its life in the run, and to go on from its disk."""
+    """Sets `due` when this node must end its membership and resume from disk."""
 
     def __init__(self, member: Member, caller: Caller) -> None:
         self.due = trio.Event()

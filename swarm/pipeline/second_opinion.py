@@ -1,8 +1,8 @@
-"""Other replicas compute the same once more: who gives what no other one gives is put out of the run for a while.
+"""Spot checks: other replicas recompute a call, and a member whose result matches none of theirs is temporarily evicted.
 
-A machine that computes wrongly, because its owner or its memory wants it so, spoils the model for all. So the leader's node, which
-alone can do without a member, has some of its own microbatches looked at, one in a hundred of all. Replicas hold the same state to the last
-bit, and what different machines make of it differs by little.
+One Byzantine or faulty machine can corrupt the whole model. Only the leader can evict a member, so its node checks some
+of its own microbatches, 1% of the run's total. Replicas hold bit-identical state, so honest results differ only slightly
+between machines.
 
 This covers activations and their gradients. `gradient_check` covers the gradients of the parameters.
 """
@@ -30,7 +30,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.boundary import Boundary
-from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.direct_transfer import EncodedTensor
 from murmura.swarm.pipeline.shapes import input_spec, output_spec
 
 log = logging.getLogger(__name__)
@@ -55,27 +55,27 @@ _FAR_TOKENS_MAX: Final = 0.02
 _SMALL_TOKEN: Final = 0.25
 """Of the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
 
-AskAgain: TypeAlias = Callable[[AskStage, Sequence[WireTensor]], Awaitable[Parcel]]
+AskAgain: TypeAlias = Callable[[AskStage, Sequence[WireTensor]], Awaitable[EncodedTensor]]
 
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """What a replica has made of what it was sent."""
+    """A call's inputs, and the replica's result."""
 
     ask: AskStage
-    sent: Parcel
-    made: Parcel
+    sent: EncodedTensor
+    made: EncodedTensor
     length: int = 0
     """As in `WorkCall`."""
 
 
-class SecondOpinion:
-    """Looks at one answer after the other; what comes meanwhile is let go.
+class SpotChecker:
+    """Checks one result at a time, and skips those that arrive meanwhile.
 
     Args:
-      leads: whether this node leads just now.
-      ask_again: has the same computed without counting it.
-      found_false: told of who gives what no other one does.
+      leads: Whether this node is currently the leader.
+      ask_again: Repeats a call at another replica, without counting it.
+      found_false: Called with a member whose result no other replica reproduces.
     """
 
     def __init__(
@@ -181,11 +181,11 @@ class SecondOpinion:
             )
         return odd or []
 
-    async def _again(self, answered: Answered, peer: PeerID) -> Parcel:
+    async def _again(self, answered: Answered, peer: PeerID) -> EncodedTensor:
         asked = dataclasses.replace(answered.ask, peer=peer, count=False, deadline_s=_DEADLINE_S)
         return await self._ask_again(asked, answered.sent)
 
-    async def _tensor(self, answered: Answered, made: Parcel) -> Tensor | None:
+    async def _tensor(self, answered: Answered, made: EncodedTensor) -> Tensor | None:
         """Return what was made; None when it is no such tensor, which is none of the others' either."""
         spec_of = output_spec if answered.ask.kind == "forward" else input_spec
         spec = spec_of(self._run, answered.ask.stage, 1, answered.length)

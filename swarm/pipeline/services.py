@@ -1,4 +1,4 @@
-"""One node's place in a pipeline run on the wire: the peer, and the services that it answers."""
+"""The network services of a pipeline peer."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ from murmura.swarm.state.start_calls import START_SERVICE
 JOINED_MICROBATCHES: Final = 4
 """Computed in one go when they wait; more would make the first of them wait too long."""
 SHORT_HEADER_BYTES: Final = 64 * 1024
-"""Calls, and whatever strangers have to say."""
+"""Calls, and whatever non-members have to say."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerOptions:
-    """What a volunteer decides about the part this node takes."""
+    """The user's choices for this node's role."""
 
     founder: bool = False
     """Create the run instead of joining it."""

@@ -1,6 +1,7 @@
-"""What tensors a stage takes and gives. No torch here: trainers and decoders ask too.
+"""The shapes of a stage's inputs and outputs. Does not import torch, because trainers and decoders use it too.
 
-Letters: m microbatches in one call, B = m * pipeline.sequences, T = `length` or model.context, C = model.width, or what a link lets pass.
+Shapes: m microbatches in one call, B = m * pipeline.sequences, T = `length` or model.context, C = model.width or the
+width of `model.link`.
 """
 
 from __future__ import annotations

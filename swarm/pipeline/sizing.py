@@ -1,4 +1,4 @@
-"""What follows from stages of unequal size. No torch here."""
+"""Placement and checkpoint spacing for stages of unequal size. Does not import torch."""
 
 from __future__ import annotations
 

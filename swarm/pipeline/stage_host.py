@@ -1,8 +1,8 @@
-"""The hosting half of a member: answers trainers' calls for one stage, under the tally's rules.
+"""Serves trainers' calls for one stage, under the rules of the tally.
 
-The tally decides what counts and the stage computes it; this file keeps the two in step. A microbatch enters the tally
-as counting before its computation is queued and leaves it when the result is there, so "was it counted?" always has
-an answer. Resets of the gradient go through the same queue as the work, so they cannot overtake it.
+The tally decides what counts, the stage computes it, and this module keeps the two consistent. A microbatch is marked
+as counting before its computation is queued and until its result arrives, so its status is always known. Gradient resets
+use the same queue as the work, so they cannot overtake it.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import (
     ClaimCall,
+    DirectCall,
     FetchCall,
-    HandedCall,
     Made,
     SettleCall,
     StageCall,
@@ -43,7 +43,7 @@ from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError, WrongStepError
 from murmura.swarm.pipeline.boundary import Boundary
-from murmura.swarm.pipeline.handing import Gathered, Handing, Needed
+from murmura.swarm.pipeline.direct_transfer import DirectTransfer, Gathered, Needed
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.progress import WorkInProgress
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec, target_spec
@@ -58,7 +58,7 @@ STEP_WAIT_S: Final = 2.0
 
 @dataclass(slots=True)
 class HostCounters:
-    """What a node has served since it started, whichever stages it hosted. For status."""
+    """The calls that a node has served since it started, across all stages, for status reports."""
 
     served: int = 0
     refused: int = 0
@@ -69,10 +69,10 @@ class StageHost(TallyHost):
     """One hosted stage and its calls.
 
     Args:
-      handing: what neighbours get from each other.
-      changed: called when the tally has grown; True when the gradient has become unusable.
-      refuses_work: why no work is taken just now, or None.
-      text: the run's, where this node has it.
+      direct_transfer: Exchanges tensors with adjacent stages.
+      changed: Called when the tally has grown, or with True when the gradient has become unusable.
+      refuses_work: Returns why the node currently accepts no work, or None.
+      text: The run's data, if this node has it.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class StageHost(TallyHost):
         *,
         compute: ComputeThread,
         codec: ComputeThread,
-        handing: Handing,
+        direct_transfer: DirectTransfer,
         counters: HostCounters,
         grants: Verifier,
         ledger: Callable[[], Ledger],
@@ -102,13 +102,13 @@ class StageHost(TallyHost):
         self._server = StageServer(stage, compute)
         self._codec = codec
         self._boundary = Boundary(run, codec)
-        self._handing = handing
+        self._direct_transfer = direct_transfer
         self._changed = changed
         self._refuses_work = refuses_work
         self._text = text
         self._in_progress = work or WorkInProgress()
         self.diverged = ""
-        """What was too large to go on with, in this step; empty while nothing is."""
+        """What overflowed in this step, or an empty string."""
         self._losses: dict[int, float] = {}
         self._step_opened = trio.Event()
         self._open_step = 0
@@ -116,17 +116,17 @@ class StageHost(TallyHost):
 
     @property
     def microbatches_per_second(self) -> float:
-        """What this node could do at the stage alone, as measured; 0 until it is."""
+        """This node's measured throughput at the stage; 0 until it is measured."""
         return self._server.pace.microbatches_per_second
 
     def loss_sum(self) -> float:
-        """Add up the losses of the microbatches that this step's gradient contains; 0 but at the last stage."""
+        """Sum the losses of the microbatches in this step's gradient. It is 0 except at the last stage."""
         return sum(self._losses.get(index, 0.0) for index in ids_of(self._ledger().tally.counted))
 
     def open_step(self, step: int) -> None:
         """The parameters of `step` - 1 are in place: calls for `step` may be computed."""
         self._open_step = step
-        self._handing.clear()
+        self._direct_transfer.clear()
         self.diverged = ""
         self.trainers.clear()
         self._step_opened.set()
@@ -158,11 +158,11 @@ class StageHost(TallyHost):
         match call:
             case WorkCall():
                 return await self._tracked(peer, call, tensors, None)
-            case HandedCall():
+            case DirectCall():
                 return await self._tracked(peer, call.work, tensors, call)
             case FetchCall():
                 self._tally_of(call.step)
-                return self._handing.give(peer, call)
+                return self._direct_transfer.give(peer, call)
             case SettleCall() | ClaimCall():
                 return self.answer_question(peer, call)
             case _:
@@ -175,7 +175,7 @@ class StageHost(TallyHost):
         peer: PeerID,
         call: WorkCall,
         tensors: tuple[WireTensor, ...],
-        handed: HandedCall | None,
+        handed: DirectCall | None,
     ) -> Answer:
         refused = self._why_not_entitled(peer, call.grant, call.step, bit_of(call.microbatch))
         leased = refused is None and call.step == self._ledger().tally.step and self.loaded
@@ -187,7 +187,7 @@ class StageHost(TallyHost):
         peer: PeerID,
         call: WorkCall,
         tensors: tuple[WireTensor, ...],
-        handed: HandedCall | None,
+        handed: DirectCall | None,
     ) -> Answer:
         self._require(peer, call)
         await self._wait_for_step(call.step)
@@ -201,7 +201,7 @@ class StageHost(TallyHost):
             inputs = await self._codec.run(self._inputs_untrusted, call, gathered)
         except RemoteProtocolError as error:
             self._close_attempt(peer, call)
-            self._handing.blame(error, gathered)
+            self._direct_transfer.blame(error, gathered)
             raise
         except (BusyError, ClosedError) as error:
             self._close_attempt(peer, call)
@@ -214,24 +214,24 @@ class StageHost(TallyHost):
         return await self._answered(peer, handed, reply, "gradient", gradient)
 
     async def _gather(
-        self, peer: PeerID, tensors: tuple[WireTensor, ...], handed: HandedCall | None
+        self, peer: PeerID, tensors: tuple[WireTensor, ...], handed: DirectCall | None
     ) -> Gathered:
-        """Fetch what the trainer did not send, for whoever holds a lease."""
+        """Fetch the tensors that the trainer omitted, if it holds a lease."""
         if handed is None:
             return Gathered(tensors)
         work = handed.work
         self._require_grant(peer, work.grant, work.step, bit_of(work.microbatch))
-        gathered = await self._handing.gather(peer, handed, tensors)
+        gathered = await self._direct_transfer.gather(peer, handed, tensors)
         if self.run.has_examples:
             self._require_length(work, gathered)
         return gathered
 
     def _require_length(self, call: WorkCall, gathered: Gathered) -> None:
-        """Refuse a neighbour's tensor of another length, without blame: the trainer may have lied."""
+        """Refuse a fetched tensor of another length without blaming its sender, since the trainer may be at fault."""
         for what, fetched in gathered.fetched.items():
             stage = call.stage if what == "input" else call.stage + 1
             wanted = as_sent(self.run, input_spec(self.run, stage, 1, call.length))
-            if tuple(tensor.spec for tensor in fetched.parcel) != wanted:
+            if tuple(tensor.spec for tensor in fetched.encoded) != wanted:
                 raise Refusal(
                     "input-gone" if what == "input" else "gradient-gone",
                     "a neighbour's tensor does not have the length of this microbatch",
@@ -240,24 +240,24 @@ class StageHost(TallyHost):
     async def _answered(
         self,
         peer: PeerID,
-        handed: HandedCall | None,
+        handed: DirectCall | None,
         reply: WorkReply,
         made: Made,
         tensor: Tensor | None,
     ) -> Answer:
-        """Answer with what was made, or leave that for the neighbour."""
+        """Reply with the result, or cache it for the adjacent stage."""
         if tensor is None:
             return Answer(encode(reply))
         try:
-            parcel = await self._boundary.pack(tensor)
+            encoded = await self._boundary.pack(tensor)
         except ClosedError as error:
             raise _refusal(error) from error
         left = (
             handed is not None
             and handed.leaves
-            and self._handing.keep(peer, handed.work, made, parcel)
+            and self._direct_transfer.keep(peer, handed.work, made, encoded)
         )
-        return Answer(encode(reply), () if left else parcel)
+        return Answer(encode(reply), () if left else encoded)
 
     async def _wait_for_step(self, step: int) -> None:
         """Wait for the next step to open; for one further ahead it would take too long to be worth it."""
@@ -266,7 +266,7 @@ class StageHost(TallyHost):
                 await self._step_opened.wait()
 
     def _require(self, peer: PeerID, call: WorkCall) -> None:
-        """Raise Refusal unless this host can do the call now. Only who may have it counted closes an attempt by that."""
+        """Raise Refusal unless this host can serve the call now. A refusal closes the attempt only if the caller holds a lease."""
         if call.count and call.step == self._ledger().tally.step:
             if call.grant is None or call.grant.generation != call.generation:
                 raise Refusal("bad-request", "counting a microbatch requires a lease")
@@ -294,7 +294,7 @@ class StageHost(TallyHost):
         return None
 
     def _close_attempt(self, peer: PeerID, call: WorkCall) -> None:
-        """What was refused must not count when a copy of the request turns up later. Without a lease nothing is closed."""
+        """Close a refused attempt, so that a later copy of the request cannot count. This requires a lease."""
         tally = self._ledger().tally
         if not call.count or call.step != tally.step:
             return
@@ -324,17 +324,17 @@ class StageHost(TallyHost):
         inputs = []
         for what, spec in wanted:
             fetched = gathered.fetched.get(what)
-            parcel = fetched.parcel if fetched else tuple(islice(sent, counts[what]))
+            encoded = fetched.encoded if fetched else tuple(islice(sent, counts[what]))
             try:
-                inputs.append(self._boundary.unpack_untrusted(parcel, spec, what))
+                inputs.append(self._boundary.unpack_untrusted(encoded, spec, what))
             except RemoteProtocolError as error:
                 raise (error.blaming(fetched.giver) if fetched else error) from error
             if call.count and (what == "targets" or (what == "input" and call.stage == 0)):
-                self._check_text_untrusted(call, what, parcel[0])
+                self._check_text_untrusted(call, what, encoded[0])
         return tuple(inputs)
 
     def _check_text_untrusted(self, call: WorkCall, what: Needed, tokens: WireTensor) -> None:
-        """Check that a trainer has us count the run's own text. Raises RemoteProtocolError only."""
+        """Check that the tokens to be counted are the run's own. Raises RemoteProtocolError only."""
         text = self._text()
         if text is None:
             return
@@ -345,7 +345,7 @@ class StageHost(TallyHost):
             )
 
     def _kept_as(self, peer: PeerID, call: WorkCall) -> Hashable | None:
-        """Name a forward whose activations are worth keeping: of who holds a lease, and will come back with a gradient."""
+        """Return the cache key of a forward pass whose trainer holds a lease, and so will return with a gradient."""
         held_out = call.microbatch >= pipeline_of(self.run).microbatches
         if held_out or not self.stage.kept.room_bytes:
             return None
@@ -364,7 +364,7 @@ class StageHost(TallyHost):
             output = await self._server.forward(*inputs, step=version, key=key)
         except (BusyError, ClosedError, NonFiniteError, WrongStepError) as error:
             if isinstance(error, NonFiniteError) and peer in self._ledger().view:
-                self.diverged = str(error)  # strangers can send what they like
+                self.diverged = str(error)  # non-members can send what they like
             raise _refusal(error) from error
         return WorkReply(index=self._index(), counted=False), output
 
@@ -428,7 +428,7 @@ class StageHost(TallyHost):
 
 
 def _refusal(error: Exception) -> Refusal:
-    """Say in the words of the wire why the stage did not compute."""
+    """Convert a compute error to a refusal."""
     if isinstance(error, BusyError):
         return Refusal("busy", "the queue of this stage is full", 0.1)
     if isinstance(error, WrongStepError):

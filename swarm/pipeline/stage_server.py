@@ -1,7 +1,6 @@
-"""A hosted stage as trio sees it: calls wait in the compute thread's queue and those that fit are computed together.
+"""The async interface of a hosted stage. Calls wait in the compute thread's queue, and compatible ones are batched.
 
-A call says which step it is for; whether that is the stage's step is checked when the work begins, because an optimizer
-step may have been queued before it.
+Each call names its step. That is checked when the work starts, because an optimizer step may be queued before it.
 """
 
 from __future__ import annotations
@@ -44,8 +43,8 @@ class _Call:
 class StageServer:
     """One hosted stage on one compute thread.
 
-    Every method raises BusyError and ClosedError; the calls also StepPassedError, StepAheadError and NonFiniteError.
-    After any of these nothing was counted. Inputs must have been checked (`swarm.pipeline.shapes`, `tensor_untrusted`).
+    Every method can raise BusyError and ClosedError. Calls can also raise StepPassedError, StepAheadError and NonFiniteError.
+    After any of these, nothing was counted. The caller must validate inputs (`shapes`, `tensor_untrusted`).
     """
 
     def __init__(self, stage: HostedStage, compute: ComputeThread) -> None:

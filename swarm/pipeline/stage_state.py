@@ -1,10 +1,10 @@
-"""The state of the stage this node hosts: built, fetched, stepped, discarded and offered, in the order decided.
+"""The lifecycle of the hosted stage's state: initialization, download, optimizer steps, resets and snapshots.
 
-Rules of this file:
-  - Whatever changes the state is a job in one queue, done in the order in which the ledger decided.
-  - A job keeps the host it was decided for: a node that is moved cannot apply its old stage's step to the new one.
-  - What a newcomer loads, and when, `protocols.state` decides. Steps committed meanwhile are applied after loading, all of
-    them or none: a gap means that loading has failed and the leader is asked to admit us again.
+Rules:
+  - Every change to the state is a job in one queue, and jobs run in the order in which the ledger decided them.
+  - A job is bound to its host, so a node that is moved cannot apply its old stage's step to the new one.
+  - `protocols.state` decides what a joining peer loads, and when. Steps committed meanwhile are applied after loading,
+    all or none. After a gap, loading has failed, and the node asks the leader to readmit it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from murmura.swarm.calls import Caller
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.pipeline.handing import room_for_parcels
+from murmura.swarm.pipeline.direct_transfer import room_for_transfers
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.hosted_stage import HostedStage, open_stage
 from murmura.swarm.pipeline.parts import parameter_specs, part_name, stage_part, stage_specs
@@ -85,7 +85,7 @@ class _Step:
 
 
 class _Loading:
-    """One admission on its way to a complete state: the core that decides, and what it wants done."""
+    """The download that follows one admission: its core and the pending effects."""
 
     def __init__(self, admitted: Admitted, *, steps: int, disk_bytes: int) -> None:
         self.admitted = admitted
@@ -131,7 +131,7 @@ class _Loading:
 
 @dataclass(slots=True)
 class _Offer:
-    """A snapshot promised to newcomers."""
+    """A snapshot promised to joining peers."""
 
     step: int
     root: bytes = b""
@@ -140,7 +140,7 @@ class _Offer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateOwner:
-    """What the state needs of the peer it belongs to."""
+    """The part of the peer's interface that the state uses."""
 
     open_host: Callable[[HostedStage], StageHost]
     loaded: Callable[[], None]
@@ -152,7 +152,7 @@ InitialTensors: TypeAlias = Callable[[Mapping[str, TensorSpec]], Awaitable[Mappi
 
 
 class StageState:
-    """The hosted stage of one node over time. Used from the event loop; `run` does the jobs."""
+    """One node's hosted stage over time. Use it from the event loop; `run` executes the jobs."""
 
     def __init__(
         self,
@@ -256,7 +256,7 @@ class StageState:
             self._job(self.host.discard)
 
     def offer(self, step: int) -> None:
-        """Keep a snapshot of the state of `step` for newcomers."""
+        """Keep a snapshot of the state of `step` for joining peers."""
         self._offer = offer = _Offer(step)
         self._job(functools.partial(self._take_offer, offer))
 
@@ -374,7 +374,7 @@ class StageState:
         if self._hooks.fetch_weights is not None:
             await self._hooks.fetch_weights(stage_cut(self._run_spec, stage))
         compute = self._compute
-        room_bytes = compute.room_bytes - room_for_parcels(self._run_spec, compute.room_bytes)
+        room_bytes = compute.room_bytes - room_for_transfers(self._run_spec, compute.room_bytes)
         return await compute.run_own(open_stage, self._run_spec, stage, compute.device, room_bytes)
 
     async def _build(self, stage: int) -> None:

@@ -1,4 +1,4 @@
-"""A pipeline that goes on from another run's checkpoint: whether its stages can be made of the files."""
+"""Checks that a pipeline's stages can be built from another run's checkpoint."""
 
 from __future__ import annotations
 

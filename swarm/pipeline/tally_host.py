@@ -1,4 +1,4 @@
-"""Checks trainers' leases and answers their questions about the tally. Needs no built stage."""
+"""Checks trainers' leases and answers their queries about the tally. It needs no loaded stage."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from murmura.swarm.calls import Answer, Refusal
 
 
 class TallyHost:
-    """Used by itself while a member downloads or builds its stage, so that claims do not wait for that.
+    """Used alone while a member downloads or builds its stage, so that claims need not wait.
 
     Args:
-      grants: checks what trainers show.
-      ledger: whose tally counts; read at each call, since an expelled node gets another one.
+      grants: Verifies the trainers' grants.
+      ledger: Returns the current ledger, which is replaced when the node is evicted.
     """
 
     def __init__(self, grants: Verifier, ledger: Callable[[], Ledger]) -> None:

@@ -1,10 +1,10 @@
-"""The trainer's hands: keeps the tensors of microbatches in flight and makes the calls its core asks for.
+"""The trainer's shell: holds the tensors of microbatches in flight, and makes the calls that its core requests.
 
-It never looks inside a tensor, so it needs no torch: bytes go from one stage to the next as they came. In a `direct` run most
-never come here: a stage keeps what it made, and the next one is told who has it.
+It forwards tensors as opaque bytes, so it needs no torch. In a `direct` run, most tensors bypass it: a stage keeps its
+result, and the next stage is told where to fetch it.
 
-Rule: a call that was cancelled touches nothing any more. It may still be running when the next step has begun, and what
-it loaded or received belongs to the step before.
+A cancelled call must have no further effects. It may still be running when the next step starts, and its data belongs
+to the previous step.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from murmura.protocols.pipeline.calls import (
     STAGE_SERVICE,
     ClaimCall,
     ClaimReply,
-    HandedCall,
+    DirectCall,
     SettleCall,
     SettleReply,
     WorkCall,
@@ -63,9 +63,9 @@ from murmura.swarm.calls import (
     WireTensor,
 )
 from murmura.swarm.data.sequences import Sampler, TokenBatch
-from murmura.swarm.pipeline.handing import Parcel
+from murmura.swarm.pipeline.direct_transfer import EncodedTensor
 from murmura.swarm.pipeline.progress import while_progressing
-from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
+from murmura.swarm.pipeline.second_opinion import Answered, SpotChecker
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
 
 log = logging.getLogger(__name__)
@@ -73,27 +73,27 @@ log = logging.getLogger(__name__)
 _QUESTION_S = 5.0
 """Settle and claim need no computation; a member that takes longer is asked again."""
 _FETCH_SHARE: Final = 0.4
-"""Of a call's deadline: a stage that waits for a neighbour that is gone says so before it is taken for gone itself."""
+"""The share of a call's timeout for fetches, so that a stage reports a lost neighbour before it times out itself."""
 _FETCH_S_MAX: Final = 3600.0
-"""The most that a `HandedCall` can say."""
+"""The largest timeout that a `DirectCall` can carry."""
 _TRANSFERS: Final = 3
 """Activations or gradients that one call sends and receives, at most."""
 _APART_S: Final = 300.0
-"""From whom its neighbours could not fetch, they are not asked to for so long: two homes may not reach each other."""
+"""How long to relay the tensors of a member that its neighbours could not reach, as happens between two NATs."""
 
 AnswerLocally: TypeAlias = Callable[[Incoming], Awaitable[Answer]]
 Ask: TypeAlias = AskStage | AskSettle | AskClaim
-Held: TypeAlias = Parcel | PeerID
-"""A tensor, or who has it."""
+Held: TypeAlias = EncodedTensor | PeerID
+"""A tensor, or the member that holds it."""
 
 
 class TrainerShell:
-    """Performs the trainer core's effects.
+    """Executes the trainer core's effects.
 
     Args:
-      answer_locally: our own stage host: a peer cannot dial itself.
-      feed: takes the events that answer the asks.
-      unreachable: told of peers that could not be reached.
+      answer_locally: Serves calls to this node's own stage, since a peer cannot dial itself.
+      feed: Receives the outcome of each call as an event.
+      unreachable: Called with each peer that could not be reached.
     """
 
     def __init__(
@@ -109,27 +109,30 @@ class TrainerShell:
         self.run = run
         self.dataset: Sampler | None = None
         self.diverged = False
-        """A stage has said, since the last step, that the numbers are too large to go on with."""
+        """A stage has reported divergence since the last step."""
         self._me = me
         self._caller = caller
         self._answer_locally = answer_locally
         self._feed = feed
         self._unreachable = unreachable
         self._is_direct = pipeline_of(run).direct
-        self.opinion: SecondOpinion | None = None
+        self.spot_checker: SpotChecker | None = None
         self._inputs: dict[tuple[int, int], Held] = {}
         self._gradients: dict[tuple[int, int], Held] = {}
         self._targets: dict[int, WireTensor] = {}
         self._apart: dict[PeerID, float] = {}
-        """Whose tensors come here -> until when."""
+        """The members whose tensors pass through this trainer, and until when."""
         self._scopes: dict[int, trio.CancelScope] = {}
 
     @property
     def bytes_held(self) -> int:
         """Memory of the tensors kept for microbatches in flight."""
-        parcels = [held for held in self._inputs.values() if isinstance(held, tuple)]
-        parcels += [held for held in self._gradients.values() if isinstance(held, tuple)]
-        tensors = (*self._targets.values(), *(tensor for parcel in parcels for tensor in parcel))
+        encoded_tensors = [held for held in self._inputs.values() if isinstance(held, tuple)]
+        encoded_tensors += [held for held in self._gradients.values() if isinstance(held, tuple)]
+        tensors = (
+            *self._targets.values(),
+            *(tensor for encoded in encoded_tensors for tensor in encoded),
+        )
         return sum(tensor.data.nbytes for tensor in tensors)
 
     def perform(self, effect: Ask | CancelCall | ReleaseTensors, nursery: trio.Nursery) -> None:
@@ -157,7 +160,7 @@ class TrainerShell:
                 del kept[key]
 
     async def _ask(self, ask: Ask, scope: trio.CancelScope) -> None:
-        """Make one call and feed what came of it, unless it was cancelled."""
+        """Make one call and report its outcome, unless it was cancelled."""
         with scope:
             if ask.call not in self._scopes:
                 return  # before it began
@@ -220,16 +223,16 @@ class TrainerShell:
     async def _work(
         self,
         peer: PeerID,
-        message: WorkCall | HandedCall,
-        tensors: Parcel,
+        message: WorkCall | DirectCall,
+        tensors: EncodedTensor,
         deadline_s: float,
         *,
         patient: bool = True,
     ) -> Answer:
-        """Have a stage compute; if `patient`, for as long as it makes progress."""
+        """Call a stage. If `patient`, wait for as long as it makes progress."""
         if peer == self._me or not patient:
             return await self._call(peer, message, tensors, deadline_s)
-        work = message.work if isinstance(message, HandedCall) else message
+        work = message.work if isinstance(message, DirectCall) else message
         stall_s = deadline_s + _TRANSFERS * self._transfer_s(deadline_s)
         call = partial(self._call, peer, message, tensors, stall_s + work_s_max(self.run))
         query = ProgressQuery(step=work.step, microbatch=work.microbatch)
@@ -243,13 +246,13 @@ class TrainerShell:
         lends = ask.count or ask.kind in ("forward", "evaluate") or self._is_direct
         needed = self._needed_for(ask)
         call = _work_call(ask, ask.grant if lends else None, self._length(ask))
-        message: WorkCall | HandedCall = call
+        message: WorkCall | DirectCall = call
         leaves = False
         if self._is_direct:
             input_at, gradient_at = (held if isinstance(held, PeerID) else None for held in needed)
             leaves = self._may_leave(ask)
             patience_s = _FETCH_SHARE * ask.deadline_s + self._transfer_s(ask.deadline_s)
-            message = HandedCall(
+            message = DirectCall(
                 work=call, leaves=leaves, input_at=input_at, gradient_at=gradient_at,
                 patience_s=min(patience_s, _FETCH_S_MAX),
             )  # fmt: skip
@@ -263,17 +266,21 @@ class TrainerShell:
             self._check_untrusted(call, reply, answer.tensors, left=left)
         if ask.call in self._scopes:
             self._keep(ask, ask.peer if left else tuple(answer.tensors))
-            if self.opinion is not None and not left and not any(map(_is_elsewhere, needed)):
-                self.opinion.note(Answered(ask, tuple(sent), tuple(answer.tensors), call.length))
+            if self.spot_checker is not None and not left and not any(map(_is_elsewhere, needed)):
+                self.spot_checker.note(
+                    Answered(ask, tuple(sent), tuple(answer.tensors), call.length)
+                )
         return CallAnswered(trio.current_time(), ask.call, reply.index, reply.counted, reply.loss)
 
-    async def ask_again(self, ask: AskStage, sent: Sequence[WireTensor]) -> Parcel:
-        """Have another replica compute the same, without counting it. Raises Refusal and CALL_FAILURES."""
+    async def ask_again(self, ask: AskStage, sent: Sequence[WireTensor]) -> EncodedTensor:
+        """Repeat a call at another replica, without counting it. Raises Refusal and CALL_FAILURES."""
         call = _work_call(ask, None, self._length(ask))
         answer = await self._work(ask.peer, call, tuple(sent), ask.deadline_s)
         return tuple(answer.tensors)
 
-    async def compute(self, peer: PeerID, call: WorkCall, sent: Parcel) -> tuple[WorkReply, Parcel]:
+    async def compute(
+        self, peer: PeerID, call: WorkCall, sent: EncodedTensor
+    ) -> tuple[WorkReply, EncodedTensor]:
         """Make a call that belongs to no lease. Raises Refusal and CALL_FAILURES."""
         answer = await self._work(peer, call, sent, self.run.deadlines.ceiling_s)
         with self._caller.guard.blaming(peer):
@@ -287,7 +294,7 @@ class TrainerShell:
         pipeline, total = pipeline_of(self.run), 0.0
         for index in range(pipeline.evaluation_microbatches):
             batch = self.dataset.held_out_batch(index)
-            sent: Parcel = (WireTensor(batch.spec, memoryview(batch.inputs)),)
+            sent: EncodedTensor = (WireTensor(batch.spec, memoryview(batch.inputs)),)
             for stage, peer in enumerate(route):
                 last = stage == len(route) - 1
                 if last:
@@ -302,9 +309,9 @@ class TrainerShell:
         return total / pipeline.evaluation_microbatches
 
     def _may_leave(self, ask: AskStage) -> bool:
-        """Tell whether a stage should keep what it makes for its neighbour. What is held out is no stage's business twice."""
+        """Return whether a stage should keep its result for the adjacent stage. Validation results are never kept."""
         held_out = ask.microbatch >= pipeline_of(self.run).microbatches
-        if self.opinion is not None and self.opinion.looks_at(ask.step, ask.microbatch):
+        if self.spot_checker is not None and self.spot_checker.looks_at(ask.step, ask.microbatch):
             return False
         return not held_out and self._apart.get(ask.peer, -math.inf) < trio.current_time()
 

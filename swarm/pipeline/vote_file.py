@@ -1,4 +1,4 @@
-"""The vote file: what this node has said on how the run goes on, and as whom, so that a loss of power takes no word back."""
+"""The vote file: this node's incarnation and its votes on how to resume, persisted so that a crash cannot retract them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VOTE: Final = "vote.msgpack"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kept:
-    """What the file says."""
+    """The contents of the file."""
 
     incarnation: Natural | None = None
     """As whom this node takes part while it waits. None once it has begun or joined: the next life is somebody else."""

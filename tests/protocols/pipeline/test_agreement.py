@@ -774,15 +774,15 @@ def test_the_leader_spreads_an_announcement_when_the_members_change_and_else_non
 def test_an_outsider_that_no_directory_helps_comes_in_by_an_announcement() -> None:
     swarm = joined(3)
     leader = leader_of(swarm)
-    newcomer = swarm.ids[2]
+    joiner = swarm.ids[2]
     swarm.contacts = lambda: None  # type: ignore[method-assign]
-    swarm.restart(newcomer)
+    swarm.restart(joiner)
     swarm.pass_time(1.0)
-    assert swarm.ledgers[newcomer].member is None
+    assert swarm.ledgers[joiner].member is None
     announcement = Announcement(newest(swarm, leader).index)
-    swarm.handle(newcomer, Heard(swarm.now_s, leader, announcement))
+    swarm.handle(joiner, Heard(swarm.now_s, leader, announcement))
     swarm.pass_time(5.0)
-    assert swarm.ledgers[newcomer].member is not None
+    assert swarm.ledgers[joiner].member is not None
 
 
 def test_a_member_asks_the_members_about_a_strangers_announcement_and_keeps_its_place() -> None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.announcements import SPREADERS_MAX, Gossip
+from murmura.protocols.pipeline.announcements import SPREADERS_MAX, Announcer
 from murmura.protocols.pipeline.messages import (
     Announcement,
     decode_announcement_untrusted,
@@ -21,34 +21,34 @@ from murmura.protocols.pipeline.messages import (
 
 
 def test_nothing_is_spread_while_the_members_stay_as_they_are() -> None:
-    assert Gossip(1.0).due(100.0) is None
+    assert Announcer(1.0).due(100.0) is None
 
 
 def test_a_change_is_spread_once() -> None:
-    gossip = Gossip(1.0)
-    gossip.members_changed(7)
-    assert gossip.due(0.0) == Announcement(7)
-    assert gossip.due(100.0) is None
+    announcer = Announcer(1.0)
+    announcer.members_changed(7)
+    assert announcer.due(0.0) == Announcement(7)
+    assert announcer.due(100.0) is None
 
 
 def test_of_changes_in_a_row_the_last_is_spread_when_the_pause_is_over() -> None:
-    gossip = Gossip(1.0)
-    gossip.members_changed(7)
-    gossip.due(0.0)
-    gossip.members_changed(8)
-    gossip.members_changed(9)
-    assert gossip.due(0.5) is None
-    assert gossip.due(1.0) == Announcement(9)
+    announcer = Announcer(1.0)
+    announcer.members_changed(7)
+    announcer.due(0.0)
+    announcer.members_changed(8)
+    announcer.members_changed(9)
+    assert announcer.due(0.5) is None
+    assert announcer.due(1.0) == Announcement(9)
 
 
 def test_the_newest_spreaders_are_remembered() -> None:
-    gossip = Gossip(1.0)
+    announcer = Announcer(1.0)
     peers = [PeerID(b"spreader%02d" % number) for number in range(SPREADERS_MAX + 3)]
     for peer in peers:
-        gossip.remember(peer)
-    gossip.remember(peers[-3])
-    assert len(gossip.spreaders) == SPREADERS_MAX
-    assert gossip.spreaders[:3] == (peers[-3], peers[-1], peers[-2])
+        announcer.remember(peer)
+    announcer.remember(peers[-3])
+    assert len(announcer.spreaders) == SPREADERS_MAX
+    assert announcer.spreaders[:3] == (peers[-3], peers[-1], peers[-2])
 
 
 def test_an_announcement_survives_the_wire() -> None:

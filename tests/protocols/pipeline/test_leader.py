@@ -355,7 +355,7 @@ def test_a_fetch_that_fails_at_once_does_not_have_record_follow_record() -> None
 
 def test_the_last_member_lets_a_newcomer_in_before_it_leaves() -> None:
     """Everybody may leave when nobody stays. But who asks to join may stay, and would find no state (seed 240)."""
-    me, other, newcomer = peer_ids(3)
+    me, other, joiner = peer_ids(3)
     record = Record(index=7, step=3, lead=me, members=members([0, 0]))
     pulse = Pulse(SETTINGS.silence_s)
     leader = Leader(me, SETTINGS, pulse)
@@ -366,8 +366,8 @@ def test_the_last_member_lets_a_newcomer_in_before_it_leaves() -> None:
     (alone,) = {*proposals(leader.peer_down(1.0, other))}
     assert [member.peer for member in alone.members] == [me]
     leader.begin(1.0, alone, alone.view, alone.digest(), Ballot(0, me))
-    (proposed,) = proposals(leader.received(1.0, newcomer, JoinWanted(incarnation=9, stage=1)))
-    assert [member.peer for member in proposed.members] == [me, newcomer]
+    (proposed,) = proposals(leader.received(1.0, joiner, JoinWanted(incarnation=9, stage=1)))
+    assert [member.peer for member in proposed.members] == [me, joiner]
     assert proposed.let_go == ()
 
 
@@ -386,14 +386,14 @@ def test_no_more_members_are_admitted_than_a_run_may_have(monkeypatch: pytest.Mo
 def test_a_finished_step_is_reduced_before_anybody_joins() -> None:
     driver = Driver(3)
     first, second, _ = driver.ids
-    newcomer = peer_ids(4)[-1]
+    joiner = peer_ids(4)[-1]
     driver.report(driver.me, 0b0011)
     driver.report(first, 0b1000)
     driver.report(second, 0b0000)
     driver.pulse.down(second)
     driver.report(first, 0b1100)
     assert driver.lead.phase is Phase.REDUCING  # though one is gone: it had counted nothing
-    driver.hear(newcomer, JoinWanted(incarnation=9))
+    driver.hear(joiner, JoinWanted(incarnation=9))
     assert driver.lead.phase is Phase.REDUCING
     for peer in (first, driver.me):
         driver.reduced(peer)
@@ -505,11 +505,11 @@ def test_in_a_large_swarm_the_last_microbatches_wait_less_for_who_is_gone(
     driver = Crowd(monkeypatch, missing=1)
     driver.pass_time(6.0)
     assert driver.proposed() is None
-    newcomer = peer_ids(5)[-1]
-    assert not proposals(driver.lead.received(6.0, newcomer, JoinWanted(incarnation=9)))
+    joiner = peer_ids(5)[-1]
+    assert not proposals(driver.lead.received(6.0, joiner, JoinWanted(incarnation=9)))
     assert driver.lead.wake_at_s == 10.0
     (record,) = {*driver.lose(driver.ids[0])}
-    assert [m.peer for m in record.members] == sorted([*driver.ids[1:], newcomer])
+    assert [m.peer for m in record.members] == sorted([*driver.ids[1:], joiner])
 
 
 def test_in_a_large_swarm_what_is_due_is_done_with_the_next_report(

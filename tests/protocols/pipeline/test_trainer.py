@@ -74,10 +74,10 @@ class Driver:
         self.learn()
 
     def lease(self, ids: int, generation: int = 100, *, fresh: bool = True) -> None:
-        lease = Lease(self.index, 1, self.dealt(generation), pack_ids(ids), fresh)
+        lease = Lease(self.index, 1, self.assigned(generation), pack_ids(ids), fresh)
         self.handle(LeaseReceived(self.now_s, LEAD, lease))
 
-    def dealt(self, number: int) -> int:
+    def assigned(self, number: int) -> int:
         """Return a generation that the leader deals under the present record."""
         return first_generation(self.index, 0) + number
 
@@ -160,7 +160,7 @@ def test_attempts_of_one_microbatch_have_growing_numbers_under_their_lease() -> 
     driver.lease(0b0001, generation=7)
     attempts = [driver.done().attempt for _ in range(3)]
     assert attempts == sorted(attempts)
-    assert {attempt.generation for attempt in attempts} == {driver.dealt(7)}
+    assert {attempt.generation for attempt in attempts} == {driver.assigned(7)}
 
 
 def test_a_trainer_asks_for_as_much_as_it_has_room_for() -> None:
@@ -168,7 +168,7 @@ def test_a_trainer_asks_for_as_much_as_it_has_room_for() -> None:
     assert driver.wanted()[-1].slots == 3
     driver.lease(0b0011)
     driver.pass_time(1.0)
-    assert driver.wanted()[-1] == WorkWanted(1, 1, b"\x03", driver.dealt(100))
+    assert driver.wanted()[-1] == WorkWanted(1, 1, b"\x03", driver.assigned(100))
 
 
 def test_a_paused_trainer_keeps_what_it_holds_and_asks_for_no_more() -> None:
@@ -176,7 +176,7 @@ def test_a_paused_trainer_keeps_what_it_holds_and_asks_for_no_more() -> None:
     driver.lease(0b0001)
     driver.trainer.paused = True
     driver.pass_time(1.0)
-    assert driver.wanted()[-1] == WorkWanted(1, 0, b"\x01", driver.dealt(100))
+    assert driver.wanted()[-1] == WorkWanted(1, 0, b"\x01", driver.assigned(100))
 
 
 def test_a_refused_request_goes_to_another_replica() -> None:
@@ -429,7 +429,7 @@ def test_a_newer_lease_of_what_is_held_begins_it_again_with_its_tensors() -> Non
     for _ in range(3):
         driver.claimed()
     ask = driver.stage_ask()
-    assert (ask.kind, ask.attempt) == ("loss", Attempt(driver.dealt(200), 1))
+    assert (ask.kind, ask.attempt) == ("loss", Attempt(driver.assigned(200), 1))
 
 
 def test_a_repeated_lease_changes_nothing() -> None:
@@ -502,7 +502,7 @@ def test_a_node_that_leaves_gives_back_what_it_holds() -> None:
     driver.handle(NodeLeaves(driver.now_s))
     assert CancelCall(call) in driver.effects
     assert ReleaseTensors(None) in driver.effects
-    assert driver.wanted() == [WorkWanted(1, 0, b"", driver.dealt(101))]
+    assert driver.wanted() == [WorkWanted(1, 0, b"", driver.assigned(101))]
     assert driver.trainer.wake_at_s == math.inf
 
 
@@ -520,7 +520,7 @@ def test_an_older_record_is_no_news() -> None:
 def test_work_that_another_trainer_has_by_now_is_given_up() -> None:
     driver = Driver()
     driver.lease(0b0011, generation=100)
-    lost = Lease(driver.index, 1, driver.dealt(150), b"", True, lost=b"\x01")
+    lost = Lease(driver.index, 1, driver.assigned(150), b"", True, lost=b"\x01")
     driver.handle(LeaseReceived(driver.now_s, LEAD, lost))
     assert list(driver.trainer.routes) == [1]
     assert ReleaseTensors(0) in driver.effects
@@ -530,7 +530,7 @@ def test_work_that_another_trainer_has_by_now_is_given_up() -> None:
 def test_what_was_leased_anew_since_is_not_given_up() -> None:
     driver = Driver()
     driver.lease(0b0001, generation=200)
-    late = Lease(driver.index, 1, driver.dealt(150), b"", True, lost=b"\x01")
+    late = Lease(driver.index, 1, driver.assigned(150), b"", True, lost=b"\x01")
     driver.handle(LeaseReceived(driver.now_s, LEAD, late))
     assert list(driver.trainer.routes) == [0]
 
@@ -561,7 +561,7 @@ def test_a_lease_from_anybody_but_the_leader_is_ignored() -> None:
     forged = Lease(driver.index, 1, 2**62, pack_ids(0b1111), True)
     assert driver.handle(LeaseReceived(driver.now_s, BACK, forged)) == []
     driver.lease(0b1)
-    assert driver.stage_ask().attempt.generation == driver.dealt(100)
+    assert driver.stage_ask().attempt.generation == driver.assigned(100)
 
 
 def test_a_lease_that_no_leader_can_have_dealt_is_ignored() -> None:

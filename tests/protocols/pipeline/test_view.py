@@ -117,12 +117,12 @@ def test_members_may_leave_and_be_marked_as_new_fenced_or_moved() -> None:
     fenced = dataclasses.replace(before[1], since=7)
     moved = dataclasses.replace(before[1], stage=1, since=7)
     restarted = dataclasses.replace(before[1], incarnation=2, since=7)
-    newcomer = Member(PeerID(b"peer77"), 1, 0, 7)
+    joiner = Member(PeerID(b"peer77"), 1, 0, 7)
     for changed in (
         (before[0], fenced),
         (before[0], moved),
         (before[0], restarted),
-        (*before, newcomer),
+        (*before, joiner),
     ):
         assert membership_problem(record_with(changed), view, stages=2) is None
 

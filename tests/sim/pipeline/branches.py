@@ -58,7 +58,7 @@ _EXCUSED: Final = {
     "pulse.Pulse.heard: if len(self._heard_s) > PEERS_MAX: yes": _TOO_MANY,
     "leader.Leader._review: if self._hold_back(now_s, urgent=True): yes": _MANY,
     "leader.Leader._review: if self._hold_back(now_s, urgent=bool(gone)): yes": _MANY,
-    "leader.Leader._changes_due_s: if self.phase is not Phase.DEALING or self._changed_at_s == -math.inf: no": _MANY,
+    "leader.Leader._changes_due_s: if self.phase is not Phase.ASSIGNING or self._changed_at_s == -math.inf: no": _MANY,
     "wiring.Wiring.update: if missing < len(everybody): yes": "only with more replicas of a stage than runs of many seeds have; there is a unit test",
     "leader.Leader._conclude: if not self._members.coverage.complete: yes":
         "somebody who seemed gone must claim more just before the last one has reduced: none of 2,000 seeds does; there is a unit test",

@@ -7,8 +7,8 @@ from typing import Any, Final
 from unittest import mock
 
 from murmura.protocols.core import Blame
-from murmura.protocols.pipeline import announcements as gossip
 from murmura.protocols.pipeline import (
+    announcements,
     balance,
     candidacy,
     coverage,
@@ -207,9 +207,9 @@ def _review_while_proposing(self: leader.Leader, now_s: float) -> list[Any]:
     """Change the proposal when members fall silent, under the same ballot."""
     phase = self.phase
     if phase is leader.Phase.PROPOSING:
-        self.phase = leader.Phase.DEALING
+        self.phase = leader.Phase.ASSIGNING
     effects = _review(self, now_s)
-    if self.phase is leader.Phase.DEALING:
+    if self.phase is leader.Phase.ASSIGNING:
         self.phase = phase
     return effects
 
@@ -400,7 +400,7 @@ def _add_without_dispute(self: coverage.Coverage, entry: views.Member, counted: 
     self._add_up()
 
 
-def _due_again(self: gossip.Gossip, now_s: float) -> Any:
+def _due_again(self: announcements.Announcer, now_s: float) -> Any:
     """An announcement is spread without end."""
     untold = self._untold
     announcement = _due(self, now_s)
@@ -410,7 +410,7 @@ def _due_again(self: gossip.Gossip, now_s: float) -> Any:
 
 def _records_from_spreaders(self: member.Ledger, now_s: float, peer: Any, message: Any) -> Any:
     """A member believes whoever spreads an announcement."""
-    if peer in self._sources.gossip.spreaders:
+    if peer in self._sources.announcer.spreaders:
         return _records_from_anybody(self, now_s, peer, message)
     return _records(self, now_s, peer, message)
 
@@ -422,7 +422,7 @@ def _moves_without_rest(self: balance.Balance, now_s: float, staffing: Any) -> A
 
 
 _moves = balance.Balance.moves
-_take_lease, _due = trainer_core.Trainer._take_lease, gossip.Gossip.due
+_take_lease, _due = trainer_core.Trainer._take_lease, announcements.Announcer.due
 _take_report = leader.Leader._take_report
 _stand = candidacy.Candidacy.stand
 _open_step = leader.Leader._open_step
@@ -527,7 +527,7 @@ SUITE: Final = (
             ((coverage.Coverage, "add", _add_without_dispute), (succession, "coverage_problem", _no_problem))),
     Planted("leases are taken from anybody", Bounded,
             ((trainer_core.Trainer, "_take_lease", _take_any_lease),
-             (trainer_core.Trainer, "_can_be_dealt", _can_be_dealt_at_any_time))),
+             (trainer_core.Trainer, "_can_be_assigned", _can_be_dealt_at_any_time))),
     Planted("a ballot is promised to whoever names it", WorkIsRedone,
             ((member.Ledger, "_heartbeat", _follow_any_ballot),)),
     Planted("one member's claim to later records is enough to leave", PlaceIsKept,
@@ -540,7 +540,7 @@ SUITE: Final = (
     Planted("a loss is proposed as it was told", NobodyHonestBlamed,
             ((leader.Leader, "_mean_loss", _mean_loss_as_told),)),
     Planted("an announcement is spread without end", Bounded,
-            ((gossip.Gossip, "due", _due_again),)),
+            ((announcements.Announcer, "due", _due_again),)),
     Planted("who spreads an announcement is believed", OneHistory,
             ((member.Ledger, "_records", _records_from_spreaders),)),
     Planted("who stops writes before it knows what is pending", LastFileIsNewest,

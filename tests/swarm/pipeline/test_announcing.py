@@ -28,11 +28,11 @@ def test_a_newcomer_that_no_directory_helps_comes_in_when_the_members_change() -
         second = await swarm.node(train=False)
         await swarm.until(lambda: len(swarm.newest.members) == 2)
         swarm.directory_is_out = True
-        newcomer = await swarm.node(train=False)
+        joiner = await swarm.node(train=False)
         lost = "knows no member of the run yet"
-        await swarm.until(lambda: newcomer.peer.ledger.waiting_because == lost)
+        await swarm.until(lambda: joiner.peer.ledger.waiting_because == lost)
         await second.drain()
-        await swarm.until(lambda: newcomer.peer.ledger.member is not None)
+        await swarm.until(lambda: joiner.peer.ledger.member is not None)
 
     run(scenario)
 

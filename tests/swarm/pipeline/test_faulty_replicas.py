@@ -49,7 +49,7 @@ def train(fault, *, stages=(0, 1, 1), faulty=-1, trainers=None, run=None, exact=
             assert tuple(node.peer.state.stage for node in nodes) == stages
             fault(nodes[faulty].peer)
             for node in nodes[:trainers]:
-                node.peer.opinion.share = 0.0
+                node.peer.spot_checker.share = 0.0
                 node.peer.train_on(tiny_dataset(run))
             await swarm.finished()
             if exact:

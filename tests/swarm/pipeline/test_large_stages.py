@@ -128,10 +128,10 @@ def test_a_newcomer_catches_up_from_disk(monkeypatch: pytest.MonkeyPatch, tmp_pa
         async with open_swarm(small_run(stages=1, replicas=1, steps=100_000)) as swarm:
             first = await swarm.node(folder=tmp_path)
             await swarm.until_step(1)
-            newcomer = await swarm.node(folder=tmp_path, train=False)
-            await swarm.until(newcomer.serving.is_set)
+            joiner = await swarm.node(folder=tmp_path, train=False)
+            await swarm.until(joiner.serving.is_set)
             await first.peer.come_to_rest()
-            await newcomer.peer.come_to_rest()
+            await joiner.peer.come_to_rest()
             assert swarm.parameters()  # compares the replicas
 
     trio.run(main)

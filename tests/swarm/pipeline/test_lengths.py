@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 import torch
 
-from murmura.protocols.pipeline.calls import HandedCall, WorkCall
+from murmura.protocols.pipeline.calls import DirectCall, WorkCall
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.schema import decode, encode
 from tests import virtual_time
@@ -60,7 +60,7 @@ def test_the_first_stage_refuses_bad_lengths_and_tokens(run):
 def test_the_last_stage_refuses_bad_targets_and_blames_no_neighbour_for_a_length(run):
     def handed(stranger, work, **fields):
         call = decode(WorkCall, stranger.work(count=False, **work))
-        return encode(HandedCall(work=call, patience_s=5.0, **fields))
+        return encode(DirectCall(work=call, patience_s=5.0, **fields))
 
     async def main():
         async with stranger_at(1, run) as last:

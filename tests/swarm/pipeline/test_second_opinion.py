@@ -17,8 +17,8 @@ from murmura.protocols.pipeline.tally import Attempt
 from murmura.protocols.pipeline.trainer_events import AskStage
 from murmura.swarm.calls import CallTimeoutError, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.pipeline.handing import Parcel
-from murmura.swarm.pipeline.second_opinion import Answered, SecondOpinion
+from murmura.swarm.pipeline.direct_transfer import EncodedTensor
+from murmura.swarm.pipeline.second_opinion import Answered, SpotChecker
 from murmura.swarm.tensors.wire import to_wire
 from tests import virtual_time
 from tests.protocols.pipeline.swarm import peer_ids
@@ -39,7 +39,7 @@ def find_false(
     found: list[PeerID] = []
     view = SimpleNamespace(replicas=lambda stage: [SimpleNamespace(peer=p) for p in answers])
 
-    async def ask_again(ask: AskStage, sent: Sequence[WireTensor]) -> Parcel:
+    async def ask_again(ask: AskStage, sent: Sequence[WireTensor]) -> EncodedTensor:
         assert not ask.count
         answer = answers[ask.peer]
         if answer is None:
@@ -48,7 +48,7 @@ def find_false(
 
     async def main() -> None:
         async with ComputeThread("codec") as codec:
-            opinion = SecondOpinion(
+            spot_checker = SpotChecker(
                 RUN, ME, codec, random.Random(1),
                 leads=lambda: True, view=lambda: view, ask_again=ask_again, found_false=found.append,
             )  # fmt: skip
@@ -57,7 +57,7 @@ def find_false(
             for step in range(looks):
                 grant = Grant(ME, step, 1, b"\1", b"")
                 ask = AskStage(1, asked, "forward", step, 0, 0, True, Attempt(1, 1), grant, 1.0)
-                await opinion.look(Answered(ask, (), (to_wire(answer),)))
+                await spot_checker.look(Answered(ask, (), (to_wire(answer),)))
 
     virtual_time.run(main)
     return found
@@ -113,7 +113,7 @@ def test_a_member_that_computes_wrongly_is_put_out_of_the_run(direct: bool) -> N
         async with open_swarm(run) as swarm:
             nodes = [await swarm.node() for _ in range(6)]
             for node in nodes:
-                node.peer.opinion.share = 1.0
+                node.peer.spot_checker.share = 1.0
             await swarm.until_step(2)
             leader = next(node for node in nodes if node.peer.ledger.lead is not None)
             liar = swarm.member_of(0, but=leader)

@@ -68,17 +68,17 @@ class Bounded(Checker):
             self._check(peer.name, "attempts", len(ledger.tally._floors), settings.microbatches)
             self._check(peer.name, "counting", len(ledger.tally._counting), settings.microbatches)
             self._check(peer.name, "contacts", len(ledger._sources.contacts), 256)
-            self._check(peer.name, "spreaders", len(ledger._sources.gossip.spreaders), 16)
+            self._check(peer.name, "spreaders", len(ledger._sources.announcer.spreaders), 16)
             self._check(peer.name, "journeys", len(trainer.routes), ids)
             self._check(peer.name, "calls", len(trainer._calls), ids * (1 + len(trainer._view)))
             self._check(peer.name, "replay", peer.stage.steps_kept, 8)
             if ledger.lead is not None:
                 leader = ledger.lead
                 self._check(peer.name, "reports", len(leader._members.reports), len(ledger.view))
-                self._check(peer.name, "newcomers", len(leader._members.newcomers), peers)
+                self._check(peer.name, "joiners", len(leader._members.joiners), peers)
                 self._check(peer.name, "trainers", len(leader._trainers), peers)
                 self._check(peer.name, "leases", len(leader.leases._held), peers)
-                self._check(peer.name, "dealt", len(leader.leases._dealt), ids)
+                self._check(peer.name, "assigned", len(leader.leases._assigned), ids)
                 self._check(
                     peer.name, "evaluated", len(leader.evaluated), settings.evaluation_microbatches
                 )

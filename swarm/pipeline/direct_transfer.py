@@ -1,7 +1,7 @@
-"""Stages of a `direct` run hand each other what they make: activations to the next one, gradients to the one before.
+"""Direct transfers in a `direct` run: activations go to the next stage, and gradients to the previous one.
 
-Who made something keeps it until the step ends, and the neighbour fetches it. The trainer only says who has what. What there is no
-room for travels with the answer, as in any other run.
+A stage keeps its results until the step ends, and the adjacent stage fetches them. The trainer only names their holder.
+A result that does not fit in the cache is returned to the trainer, as in any other run.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, Literal, TypeAlias
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import STAGE_SERVICE, FetchCall, HandedCall, Made, WorkCall
+from murmura.protocols.pipeline.calls import STAGE_SERVICE, DirectCall, FetchCall, Made, WorkCall
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
@@ -23,44 +23,44 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Refusal, WireTens
 log = logging.getLogger(__name__)
 
 _SHARE: Final = 4
-"""One part in so many of the memory that may be used to save work."""
+"""The transfer cache takes 1/N of the memory for caches."""
 
-Parcel: TypeAlias = tuple[WireTensor, ...]
-"""One tensor as it travels."""
+EncodedTensor: TypeAlias = tuple[WireTensor, ...]
+"""One tensor in its wire encoding."""
 Needed: TypeAlias = Literal["input", "output gradient", "targets"]
 _Kept: TypeAlias = Literal["input"] | Made
-"""An input is kept for the backward, which needs it again."""
+"""An input is kept because the backward pass needs it again."""
 _Place: TypeAlias = tuple[PeerID, int, int, _Kept]
-"""Trainer, step, microbatch. What a stage computes may be done when the next step has begun."""
+"""Trainer, step, microbatch and kind. A computation may finish after the next step has started."""
 
 
-def room_for_parcels(run: RunSpec, room_bytes: int) -> int:
-    """Return what of the memory that may be used to save work goes to what stages hand each other."""
+def room_for_transfers(run: RunSpec, room_bytes: int) -> int:
+    """Return the transfer cache's share of the memory for caches."""
     return room_bytes // _SHARE if pipeline_of(run).direct else 0
 
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """What a neighbour gave."""
+    """A tensor from an adjacent stage."""
 
     giver: PeerID
-    parcel: Parcel
+    encoded: EncodedTensor
 
 
 @dataclass(frozen=True, slots=True)
 class Gathered:
-    """The tensors of a call: those that the trainer sent, in order, and the others."""
+    """A call's tensors: those that the trainer sent, in order, and those that were fetched."""
 
     sent: tuple[WireTensor, ...]
     fetched: Mapping[Needed, Fetched] = field(default_factory=dict)
 
 
-class Handing:
-    """One node's part in it.
+class DirectTransfer:
+    """Caches this node's results for adjacent stages, and fetches theirs.
 
     Args:
-      is_member: what a stage made is for members alone, and fetched from them alone.
-      room_bytes: for what is kept.
+      is_member: Tensors are served only to members, and fetched only from them.
+      room_bytes: The size of the cache.
     """
 
     def __init__(
@@ -71,37 +71,37 @@ class Handing:
         self._caller = caller
         self._is_member = is_member
         self._room_bytes = room_bytes
-        self._parcels: dict[_Place, Parcel] = {}
+        self._cache: dict[_Place, EncodedTensor] = {}
 
-    def keep(self, trainer: PeerID, work: WorkCall, what: _Kept, parcel: Parcel) -> bool:
-        """Keep one for the neighbour, if there is room."""
+    def keep(self, trainer: PeerID, work: WorkCall, what: _Kept, encoded: EncodedTensor) -> bool:
+        """Cache a tensor if there is room, and return whether there was."""
         place = trainer, work.step, work.microbatch, what
         self._drop(place)
-        size = _size(parcel)
+        size = _size(encoded)
         if self.used_bytes + size > self._room_bytes:
             return False
-        self._parcels[place] = parcel
+        self._cache[place] = encoded
         self.used_bytes += size
         return True
 
     def clear(self) -> None:
-        """The step is over."""
-        self._parcels.clear()
+        """Empty the cache at the end of a step."""
+        self._cache.clear()
         self.used_bytes = 0
 
     def give(self, peer: PeerID, call: FetchCall) -> Answer:
-        """Answer a neighbour. Raises Refusal."""
+        """Serve an adjacent stage's fetch. Raises Refusal."""
         if not self._is_member(peer):
             raise Refusal("bad-request", "only members may fetch a stage's tensors")
-        parcel = self._parcels.get((call.trainer, call.step, call.microbatch, call.made))
-        if parcel is None:
+        encoded = self._cache.get((call.trainer, call.step, call.microbatch, call.made))
+        if encoded is None:
             raise Refusal("not-here", f"this node has no {call.made} of that microbatch")
-        return Answer(None, parcel)
+        return Answer(None, encoded)
 
     async def gather(
-        self, trainer: PeerID, call: HandedCall, sent: tuple[WireTensor, ...]
+        self, trainer: PeerID, call: DirectCall, sent: tuple[WireTensor, ...]
     ) -> Gathered:
-        """Complete the tensors of a call. Raises Refusal when one cannot be had."""
+        """Fetch the tensors that a call omits. Raises Refusal if one is unavailable."""
         fetched: dict[Needed, Fetched] = {}
         if call.input_at is not None:
             fetched["input"] = await self._input(trainer, call, call.input_at)
@@ -112,8 +112,8 @@ class Handing:
             fetched["output gradient"] = gradient
         return Gathered(sent, fetched)
 
-    async def _input(self, trainer: PeerID, call: HandedCall, source: PeerID) -> Fetched:
-        """Take it from the forward, whose backward this is, or from the stage before."""
+    async def _input(self, trainer: PeerID, call: DirectCall, source: PeerID) -> Fetched:
+        """Return the input cached by the forward pass, or else fetch it from the previous stage."""
         work = call.work
         if work.kind == "backward":
             kept = self._drop((trainer, work.step, work.microbatch, "input"))
@@ -123,11 +123,11 @@ class Handing:
         if found is None:
             raise Refusal("input-gone", "the previous stage did not supply its output")
         if work.kind == "forward":
-            self.keep(trainer, work, "input", found.parcel)
+            self.keep(trainer, work, "input", found.encoded)
         return found
 
     def blame(self, error: RemoteProtocolError, gathered: Gathered) -> None:
-        """Count it against a neighbour that gave what is wrong, and raise Refusal: the trainer goes on without it."""
+        """Record the fault of a member that sent an invalid tensor, and raise Refusal so that the trainer reroutes."""
         for what, fetched in gathered.fetched.items():
             if fetched.giver == error.peer:
                 self._caller.guard.fault(fetched.giver, error)
@@ -135,11 +135,11 @@ class Handing:
                 raise Refusal(gone, "an adjacent stage sent an invalid tensor") from error
 
     async def _fetch(
-        self, trainer: PeerID, call: HandedCall, source: PeerID, made: Made
+        self, trainer: PeerID, call: DirectCall, source: PeerID, made: Made
     ) -> Fetched | None:
         work = call.work
         if source == self._me:
-            own = self._parcels.get((trainer, work.step, work.microbatch, made))
+            own = self._cache.get((trainer, work.step, work.microbatch, made))
             return Fetched(source, own) if own is not None else None
         if not self._is_member(source):
             return None
@@ -153,12 +153,12 @@ class Handing:
             return None
         return Fetched(source, tuple(answer.tensors))
 
-    def _drop(self, place: _Place) -> Parcel | None:
-        parcel = self._parcels.pop(place, None)
-        if parcel is not None:
-            self.used_bytes -= _size(parcel)
-        return parcel
+    def _drop(self, place: _Place) -> EncodedTensor | None:
+        encoded = self._cache.pop(place, None)
+        if encoded is not None:
+            self.used_bytes -= _size(encoded)
+        return encoded
 
 
-def _size(parcel: Parcel) -> int:
-    return sum(tensor.data.nbytes for tensor in parcel)
+def _size(encoded: EncodedTensor) -> int:
+    return sum(tensor.data.nbytes for tensor in encoded)
