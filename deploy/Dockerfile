@@ -1,7 +1,7 @@
 # Build from the root of the repository: docker build -f deploy/Dockerfile -t murmura:0.2.0 .
 FROM python:3.11-slim-bookworm AS build
 
-# Another index that has torch without CUDA makes the image some gigabytes smaller; see deploy/README.md.
+# An index with a CPU-only torch makes the image several gigabytes smaller; see deploy/README.md.
 ARG PIP_EXTRA_INDEX_URL=""
 ARG EXTRAS="huggingface quantization"
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
@@ -10,7 +10,7 @@ RUN python -m venv /opt/murmura
 ENV PATH=/opt/murmura/bin:$PATH
 WORKDIR /src
 
-# What is installed from elsewhere changes less often than our own code, and is kept as a layer of its own.
+# Dependencies change less often than the source, so they get their own layer.
 COPY pyproject.toml constraints.txt ./
 RUN python -c "import sys, tomllib; project = tomllib.load(open('pyproject.toml', 'rb'))['project']; \
 print(*project['dependencies'], *(each for extra in sys.argv[1].split() for each in project['optional-dependencies'][extra]), sep='\n')" "$EXTRAS" > wanted.txt \
@@ -22,7 +22,7 @@ COPY swarm ./swarm
 COPY moe ./moe
 COPY node ./node
 COPY murmura ./murmura
-# `murmura help` prints these: the package has links to them.
+# The package links to these for `murmura help`.
 COPY docs ./docs
 COPY examples ./examples
 RUN pip install -c constraints.txt --no-deps .
@@ -30,7 +30,7 @@ RUN pip install -c constraints.txt --no-deps .
 
 FROM python:3.11-slim-bookworm
 
-# The folder of the state is the user's, so that a new volume there is, too.
+# The user owns the state directory, so that it also owns a new volume mounted there.
 RUN useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin murmura \
     && install -d -o murmura -g murmura -m 0700 /var/lib/murmura /run/murmura
 COPY --from=build /opt/murmura /opt/murmura

@@ -1,4 +1,4 @@
-# What a person should act on. Names are checked against those that a node has, by tests/deploy.
+# Alerts that need an operator. tests/deploy checks the metric names.
 groups:
   - name: murmura
     rules:
@@ -7,62 +7,62 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} answers no scrape"
-          action: "`systemctl status murmura`, or `kubectl describe pod`; its log says why it left"
+          summary: "{{ $labels.instance }} is down"
+          action: "check `systemctl status murmura` or `kubectl describe pod`; the log says why it exited"
       - alert: MurmuraUnhealthy
         expr: murmura_healthy == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not healthy"
-          action: "`murmura status` says what it waits for"
+          action: "`murmura status` shows what it is waiting for"
       - alert: MurmuraIsolated
         expr: murmura_state{state="isolated"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} reaches no peer"
-          action: "`murmura doctor`; is a firewall, or a NetworkPolicy, in the way?"
+          summary: "{{ $labels.instance }} has no peers"
+          action: "run `murmura doctor`, and check firewalls and NetworkPolicies"
       - alert: MurmuraRunStandsStill
         expr: delta(murmura_step[15m]) <= 0 and murmura_in_run == 1 and murmura_resting == 0 and murmura_step < murmura_steps
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "no optimizer step for 20 minutes, seen by {{ $labels.instance }}"
-          action: "`murmura status` says for whom the run waits; bring those nodes back"
+          action: "`murmura status` names the missing nodes; restart them"
       - alert: MurmuraStageEmpty
         expr: murmura_pipeline_stage_members == 0 and on (instance) murmura_resting == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "nobody holds stage {{ $labels.stage }}"
-          action: "start a node; one that held it has its state on disk"
+          summary: "stage {{ $labels.stage }} has no replica"
+          action: "start a node; one that hosted the stage has its checkpoint"
       - alert: MurmuraLossIsNoNumber
         expr: murmura_loss != murmura_loss
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the loss of {{ $labels.instance }} is not a number"
-          action: "export the model, and begin again with a lower learning rate or a `clip_norm`"
+          summary: "the loss of {{ $labels.instance }} is NaN"
+          action: "export the model, and start a new run with a lower learning rate or a `clip_norm`"
       - alert: MurmuraExpertsMissing
         expr: murmura_moe_experts_alive < murmura_moe_experts
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} finds {{ $value }} of the experts"
-          action: "`murmura experts`; is there room for them on the nodes that are left?"
+          action: "check with `murmura experts` that the remaining nodes have room for them"
       - alert: MurmuraTaskHangs
         expr: murmura_stalled_seconds > 60
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "a thread of {{ $labels.instance }} has made no progress for {{ $value | humanizeDuration }}"
-          action: "look at the device and its driver; after 180 s the supervisor starts the node again"
+          action: "check the device and its driver; after 180 s the supervisor restarts the node"
       - alert: MurmuraServiceFails
         expr: increase(murmura_service_restarts_total[15m]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service }} of {{ $labels.instance }} fails again and again"
+          summary: "{{ $labels.service }} of {{ $labels.instance }} keeps failing"
           action: "`murmura status` has the last error"
       - alert: MurmuraCheckpointOld
         expr: murmura_checkpoint_age_seconds > 3600 and murmura_step < murmura_steps
@@ -70,7 +70,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the newest checkpoint of {{ $labels.instance }} is an hour old"
-          action: "is its disk full? `murmura status`"
+          action: "check its disk space and `murmura status`"
       - alert: MurmuraMemoryShort
         expr: murmura_memory_bytes > 0.95 * murmura_memory_limit_bytes
         for: 10m
@@ -84,4 +84,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}"
-          action: "set it: records of others expire at once, or never"
+          action: "synchronize it, or peers' records expire too early or too late"

@@ -1,10 +1,10 @@
-# A part of prometheus.yml: put it under `scrape_configs`, and alerts.yaml under `rule_files`.
+# A fragment of prometheus.yml: add it under `scrape_configs`, and alerts.yaml under `rule_files`.
 scrape_configs:
-  # Machines of one's own: `http_listen = "<address>:4002"`, or a Prometheus beside the node.
+  # Standalone machines: set `http_listen = "<address>:4002"`, or run Prometheus on the node's machine.
   - job_name: murmura
     static_configs:
       - targets: ["127.0.0.1:4002"]
-  # A cluster: the pods that deploy/kubernetes makes.
+  # The pods from deploy/kubernetes.
   - job_name: murmura-kubernetes
     kubernetes_sd_configs:
       - role: pod

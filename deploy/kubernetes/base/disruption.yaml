@@ -1,4 +1,4 @@
-# One node at a time drains: what it held is fetched by the others meanwhile.
+# Drain one node at a time, so that the others can fetch its state.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

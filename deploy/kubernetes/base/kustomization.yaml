@@ -1,4 +1,4 @@
-# Read by old and new kustomize alike; install one of the overlays.
+# Works with old and new versions of kustomize. Install one of the overlays, not this base.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,5 +1,5 @@
-# Peers from anywhere reach the one port. The node reaches names, its own kind, and the internet: not the rest of the
-# cluster, its private networks, or the cloud's metadata.
+# Any peer may reach the transport port. A node may reach DNS, other Murmura pods and the internet, but not the rest
+# of the cluster, private networks or the cloud's metadata server.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -17,7 +17,7 @@ spec:
     - ports:
         - port: 4001
           protocol: TCP
-    # Metrics, for namespaces that are labelled so. The kubelet's probes need no rule.
+    # Metrics, for namespaces with this label. The kubelet's probes need no rule.
     - from:
         - namespaceSelector:
             matchLabels:
@@ -38,7 +38,7 @@ spec:
           podSelector:
             matchLabels:
               k8s-app: kube-dns
-        # Where NodeLocal DNSCache answers, in clusters that have it.
+        # NodeLocal DNSCache, in clusters that have it.
         - ipBlock:
             cidr: 169.254.20.10/32
       ports:

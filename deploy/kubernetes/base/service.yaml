@@ -1,4 +1,4 @@
-# Names for the pods, no address in front of them: peers speak to one node, never to any.
+# A headless service: peers dial a specific node, so pods need DNS names but no load balancing.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: murmura
 spec:
   clusterIP: None
-  # A node that is not healthy may be waiting for the very peers that look for it.
+  # A node that is not ready may be waiting for the peers that are resolving its name.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: murmura

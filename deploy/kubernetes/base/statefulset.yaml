@@ -1,4 +1,4 @@
-# Each pod is a node with an identity of its own, which must survive it: hence a volume each.
+# Each pod has its own volume, because a node's identity must outlive the pod.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +8,7 @@ metadata:
 spec:
   serviceName: murmura
   replicas: 2
-  # Nodes need no order; they come up together and go one by one.
+  # Nodes start in parallel, and are updated one at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -28,7 +28,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # Always would open the identity to the group at each start, and the node refuses such a one.
+        # `Always` would make the identity key group-readable at each start, and the node would reject it.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
@@ -39,12 +39,12 @@ spec:
           env:
             - name: MURMURA_LISTEN
               value: /ip4/0.0.0.0/tcp/4001
-            # Folders in the volumes, which belong to root; the node wants its own closed to all others.
+            # Subdirectories, because root owns the volumes and the node requires private directories.
             - name: MURMURA_STATE_DIR
               value: /var/lib/murmura/node
             - name: MURMURA_RUNTIME_DIR
               value: /run/murmura/node
-            # The pod's address, and its loopback for `kubectl port-forward`. Where pods have IPv6 alone: [::]:4002.
+            # The pod's address, and loopback for `kubectl port-forward`. In an IPv6-only cluster, use [::]:4002.
             - name: MURMURA_HTTP_LISTEN
               value: 0.0.0.0:4002
             - name: MURMURA_DRAIN_S
@@ -60,7 +60,7 @@ spec:
             - name: http
               containerPort: 4002
               protocol: TCP
-          # Started: local things are up. Peers, and torch, come later.
+          # Startup: the identity and sockets are up. Peers and torch come later.
           startupProbe:
             httpGet:
               path: /startupz
@@ -68,7 +68,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 24
-          # Alive: the event loop answers, and no computation hangs. A node that waits for others is alive.
+          # Liveness: the event loop responds and no computation hangs. A node that waits for peers is live.
           livenessProbe:
             httpGet:
               path: /healthz
@@ -76,7 +76,7 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 3
-          # Ready: this node takes part. It does not ask how the run is: one that stands still must not stall a rollout.
+          # Readiness: this node participates. It ignores the run's health, so that a stalled run cannot block a rollout.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -88,7 +88,7 @@ spec:
             requests:
               cpu: "1"
               memory: 2Gi
-            # No limit of cpu: the node is nice by its share, and waiting would make its peers wait.
+            # No CPU limit: the request sets its share, and throttling this node would delay its peers.
             limits:
               memory: 4Gi
           securityContext:

@@ -1,11 +1,11 @@
-# Nodes that join a run. `bases` and `patchesStrategicMerge` are old names, which old and new kustomize read.
+# Nodes that join a run. `bases` and `patchesStrategicMerge` are deprecated, but work in old and new kustomize.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 bases:
   - ../base
 patchesStrategicMerge:
   - node.yaml
-# The invite to the run, one line; write it beside this file before anything else. It may be a secret: git ignores it.
+# First write the invite to this file, on one line. It may be a secret, so git ignores it.
 secretGenerator:
   - name: murmura-invite
     files:

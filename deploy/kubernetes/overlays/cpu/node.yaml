@@ -1,4 +1,4 @@
-# Spread over machines, so that one that fails takes one node along.
+# Spread the pods, so that a machine failure costs only one node.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,5 +1,5 @@
-# One node that begins a run, for a swarm that lives in the cluster alone; the others join it with its invite.
-# `bases` and `patchesStrategicMerge` are old names; old kustomize reads no others, and new kustomize reads them still.
+# The node that starts a run inside the cluster. The others join with its invite.
+# `bases` and `patchesStrategicMerge` are deprecated, but work in old and new kustomize.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 bases:
@@ -8,7 +8,7 @@ nameSuffix: -first
 patchesStrategicMerge:
   - node.yaml
   - disruption.yaml
-# The run file; write it beside this file before anything else.
+# First put the run file in this directory.
 configMapGenerator:
   - name: murmura-run
     files:

@@ -1,4 +1,4 @@
-# Begins the run, or goes on from its volume. The invite must stay right when the pod gets another address: hence a name.
+# Starts the run, or resumes it from its volume. It announces a DNS name, so that the invite survives a new pod address.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,4 +1,4 @@
-# `bases` and `patchesStrategicMerge` are old names; old kustomize reads no others, and new kustomize reads them still.
+# `bases` and `patchesStrategicMerge` are deprecated, but work in old and new kustomize.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 bases:

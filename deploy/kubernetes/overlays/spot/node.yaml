@@ -1,4 +1,4 @@
-# Machines that may be taken away with a notice of 30 s or less, of which GKE leaves 15 s to pods; the label and taint are yours to set or to rename here.
+# Preemptible machines with a notice of 30 s or less, of which GKE gives pods 15 s. Adapt the label and taint to your cluster.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,7 +6,7 @@ metadata:
 spec:
   template:
     spec:
-      # More would be promised and not kept.
+      # The platform would not honour a longer period.
       terminationGracePeriodSeconds: 15
       nodeSelector:
         murmura/spot: "true"
