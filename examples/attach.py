@@ -58,7 +58,7 @@ while not swarm.finished:
 swarm.leave()
 
 right = (model(x[test]).argmax(1) == y[test]).float().mean().item()
-numbers = torch.cat([parameter.detach().flatten() for parameter in model.parameters()]).numpy()
+weights = torch.cat([parameter.detach().flatten() for parameter in model.parameters()]).numpy()
 print(
-    f"{100 * right:.1f} % right with the model {hashlib.sha256(numbers.tobytes()).hexdigest()[:8]}"
+    f"{100 * right:.1f} % right with the model {hashlib.sha256(weights.tobytes()).hexdigest()[:8]}"
 )

@@ -96,9 +96,7 @@ def _checked(
     for old, now in _MOVED.items():
         table, _, key = old.partition(".")
         if isinstance(found := data.get(table), dict) and key in found:
-            raise ConfigError(
-                f"{where(old)}: {old}: is now {now}", "every key: `murmura help run-file`"
-            )
+            raise ConfigError(f"{where(old)}: {old}: is now {now}", "see `murmura help run-file`")
     try:
         run = settled(data, run_specs.run_from_plain)
     except SchemaError as error:

@@ -19,7 +19,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.places import beside
 from murmura.swarm.data.text import read_text
 
-_EVERY_KEY: Final = "every key: `murmura help run-file`"
+_SEE_HELP: Final = "see `murmura help run-file`"
 _MISSING: Final = "is required but missing"
 
 
@@ -52,7 +52,7 @@ def explained(
     if error.problem == _MISSING and error.path == "data":
         return ConfigError(f"{where('')}: {error}", "`murmura config data PATH` prints that table")
     line = written_right(error.path, value_at(data, error.path), error.problem)
-    hint = f"write {line}" if line else error.hint or _EVERY_KEY
+    hint = f"write {line}" if line else error.hint or _SEE_HELP
     return ConfigError(f"{where(error.path)}: {error}", hint)
 
 

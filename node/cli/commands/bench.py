@@ -49,6 +49,9 @@ def command(
 ) -> int:
     """Benchmark this machine for the run in RUN_FILE, without starting a node.
 
+    Measures samples per second for each stage or the whole model, or rows per second for an expert,
+    and the speed of hashing and of the disk.
+
     RUN_FILE defaults to the run in the settings.
     """
     from murmura.node.host.config import load

@@ -205,7 +205,9 @@ def verify_command(
 @click.argument("path", type=click.Path(path_type=Path))
 @click.option("--run-id", metavar="ID", default="", help="The run to export: a prefix of its id.")
 @click.option(
-    "--step", type=click.IntRange(0), help="The step to export. Default: the newest complete one."
+    "--step",
+    type=click.IntRange(0),
+    help="The step to export. Default: the newest complete and intact one.",
 )
 @best_option
 @merged_option

@@ -47,7 +47,7 @@ def show(*, effective: bool, as_json: bool, **which: str | None) -> None:
 def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
     """Validate the settings and, if given, RUN_FILE and its data.
 
-    Exits with code 78 if anything is invalid.
+    Reports the memory that each stage needs. Exits with code 78 if anything is invalid.
     """
     loaded = _load(**which)
     lines: list[str] = []

@@ -30,6 +30,9 @@ def command(
 ) -> int:
     """Diagnose problems that could keep a node from running on this machine.
 
+    Checks directories, ports, disk space, memory for the run, versions, the clock, problems that the
+    local node reports, and whether a peer can be reached a second time.
+
     Exits with code 1 if a problem is found.
     """
     from murmura.node.doctor.checks import examine

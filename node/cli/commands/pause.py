@@ -54,7 +54,7 @@ def command(
 ) -> int:
     """Pause the node until `murmura resume`, freeing its memory and compute device.
 
-    The node hands over its state first, including any part of the model that no other node
+    The node writes a checkpoint and hands over its state first, including any part of the model that no other node
     holds. It keeps its identity and stays paused across restarts.
     """
     try:

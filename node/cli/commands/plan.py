@@ -86,6 +86,8 @@ def command(
     """Estimate the time, memory and traffic of RUN_FILE in each mode that supports it.
 
     Benchmarks this machine, and assumes that all nodes are equally fast and always training.
+    Reports whether one machine would be faster. If the peers share the run's work, also forecasts
+    1, 2, 4, ... machines, and where more stop helping.
     """
     from murmura.node.host.config import load
     from murmura.node.run.file import read_run_file

@@ -53,6 +53,9 @@ def command(
 ) -> int:
     """Show a node's training progress and health.
 
+    Shows the loss, a generated sample, the members and their contributions, the latest amendment and
+    any problems. --all adds services, resources and addresses. --watch reconnects if the node restarts.
+
     Exits with code 0 if the node is healthy, 3 if it is not running and 4 if it is unhealthy.
     """
     if peer is not None:
