@@ -30,5 +30,6 @@ autodoc_inherit_docstrings = False
 autodoc_preserve_defaults = True
 
 html_theme = "furo"
+html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_copy_source = False
 html_show_copyright = False

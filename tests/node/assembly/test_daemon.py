@@ -188,7 +188,7 @@ def test_status_and_public_facts_come_from_the_services(tmp_path: Path) -> None:
         assert exported["step"] == 41
         with pytest.raises(ControlError) as refused:
             await scene.ask("export", path="/nodir/x.st")
-        assert refused.value.reason == "the folder /nodir does not exist"
+        assert refused.value.reason == "the directory /nodir does not exist"
         assert "create it" in refused.value.hint
         with pytest.raises(ControlError, match="is no file"):
             await scene.ask("export", path="/dev/null")

@@ -97,7 +97,7 @@ def test_each_mistake_names_file_key_and_cure(
             'seed = 7\n[data]\nname = "try"',
             "run.toml, line 4: name: follows [data], so it belongs to that table\n  move this line up",
         ),
-        ("[model]", "[model]\nseed = 3", "line 8: seed: stands below [model]"),
+        ("[model]", "[model]\nseed = 3", "line 8: seed: follows [model]"),
         ("seed = 7", "layers = 4", "line 3: layers: unknown key\n  layers belongs below [model]"),
         ("[model]", "[model]\nsteps = 4", "model.steps: unknown key\n  steps belongs below [training]"),
         ("layers = 4", 'layers = "4"', "line 8: model.layers: must be a whole number, not text\n  write layers = 4"),

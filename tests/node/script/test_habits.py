@@ -109,7 +109,7 @@ def test_a_line_is_said_when_somebody_comes_or_goes(capsys: pytest.CaptureFixtur
     line.ended(Company(own_steps=3))
     told = capsys.readouterr().err.splitlines()
     assert [text.partition(",")[0] for text in told] == [
-        "murmura: 2 peers with us",
+        "murmura: 2 peers connected",
         "murmura: no other peers",
         "murmura: left; our last 3 steps were not averaged",
     ]

@@ -243,7 +243,7 @@ def test_a_step_committed_without_a_member_s_gradient_is_not_applied_there(let_g
         ({"previous": bytes(32)}, "follow"),
         ({"index": 99}, "follow"),
         ({"step": 5}, "step"),
-        ({"epoch": 99}, "epoch"),
+        ({"epoch": 99}, "another term"),
         ({"lead": PeerID(b"stranger")}, "lead"),
     ],
 )

@@ -120,7 +120,7 @@ def test_who_is_no_member_of_the_run_it_tells_of_is_not_believed() -> None:
 
 def test_a_record_that_cannot_be_one_of_this_run_is_not_believed() -> None:
     theirs = dataclasses.replace(right(10**6), epoch=LEFT)
-    assert "another history" in (shape_problem(theirs, stages=2) or "")
+    assert "does not match its history" in (shape_problem(theirs, stages=2) or "")
     assert merge().told(0.0, left(120), IDS[2], theirs, majority=True) == []
 
 

@@ -50,7 +50,7 @@ def test_what_is_gone_is_made_again(fault: str) -> None:
             await swarm.until_step(2)
             victim = swarm.member_of(1, but=swarm.nodes[0])
             action = {
-                "forgets": lambda: victim.peer.transfer.clear(),
+                "forgets": lambda: victim.peer.direct_transfer.clear(),
                 "crashes": victim.crash,
                 "is cut off": victim.cut,
             }[fault]
