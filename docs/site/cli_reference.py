@@ -10,7 +10,8 @@ from murmura.node.cli.entry import murmura
 
 
 def page() -> Iterator[str]:
-    return _sections(click.Context(murmura, info_name="murmura", terminal_width=88))
+    settings = murmura.context_settings
+    return _sections(click.Context(murmura, info_name="murmura", terminal_width=88, **settings))
 
 
 def _sections(context: click.Context) -> Iterator[str]:

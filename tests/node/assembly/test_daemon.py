@@ -190,7 +190,7 @@ def test_status_and_public_facts_come_from_the_services(tmp_path: Path) -> None:
             await scene.ask("export", path="/nodir/x.st")
         assert refused.value.reason == "the directory /nodir does not exist"
         assert "create it" in refused.value.hint
-        with pytest.raises(ControlError, match="is no file"):
+        with pytest.raises(ControlError, match="is not a file"):
             await scene.ask("export", path="/dev/null")
         training.can_drain.set()
         await scene.ask("drain")

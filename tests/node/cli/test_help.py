@@ -76,7 +76,9 @@ def test_the_version_flag_matches_the_command(capsys: pytest.CaptureFixture[str]
 def test_run_lists_every_setting_once_under_a_heading(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["run", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
-    listed = re.findall(r"(?m)^  (--[\w-]+)", text.partition("\nRun:\n")[2])
+    listed = re.findall(
+        r"(?m)^  (--[\w-]+)", text.partition("\nRun:\n")[2].partition("\nOther options:\n")[0]
+    )
     assert sorted(listed) == sorted(
         [*map(flag_name, KEYS), "--config", "--new-epoch", "--start-over"]
     )

@@ -62,7 +62,7 @@ def test_lists_in_the_environment_are_separated_by_commas() -> None:
         ("listen = ['0.0.0.0:4001']", "listen[0]: must be a multiaddr"),
         ("listen = ['/ip4/0.0.0.0/tcp/80000']", "is not a port"),
         ("listen = ['/ip4/0.0.0.0/udp/4001/quic']", "not by udp/quic"),
-        ("announce = ['/ip4/0.0.0.300/tcp/80']", "no IPv4 address"),
+        ("announce = ['/ip4/0.0.0.300/tcp/80']", "not an IPv4 address"),
         ("announce = ['/ip4/8.8.8.8/tcp/0']", "port 0 cannot be dialled"),
         ("bootstrap = ['/ip4/1.2.3.4/tcp/1']", "bootstrap[0]: an address must end in /p2p"),
         ("host = 1", "host: must be true or false"),

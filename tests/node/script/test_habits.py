@@ -111,5 +111,5 @@ def test_a_line_is_said_when_somebody_comes_or_goes(capsys: pytest.CaptureFixtur
     assert [text.partition(",")[0] for text in told] == [
         "murmura: 2 peers connected",
         "murmura: no other peers",
-        "murmura: left; our last 3 steps were not averaged",
+        "murmura: left; our last 3 steps were not averaged into the peers' models",
     ]

@@ -51,7 +51,7 @@ def test_files_as_people_save_them(tmp_path, name):
         ("a.csv", "question,answer\n", "has no text"),
         ("a.jsonl", jsonl(QA, QA)[:-3], "line 2 is truncated"),
         ("a.json", json.dumps(ROWS)[:-1], "line 1 is truncated"),
-        ("a.csv.gz", gzip.compress(CSV.encode(), mtime=0)[:-9], "cut off"),
+        ("a.csv.gz", gzip.compress(CSV.encode(), mtime=0)[:-9], "truncated"),
         ("a.parquet", "version https://git-lfs.github.com/spec/v1", "LFS pointer"),
     ],
 )

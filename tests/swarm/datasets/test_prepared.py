@@ -23,7 +23,7 @@ def test_the_hashed_form_is_stable():
 
 
 INVALID = {
-    "cut off": b'{"text":"a"}',
+    "truncated": b'{"text":"a"}',
     "canonical": b'{"text": "a"}\n',
     "unknown key": b'{"source":"a","text":"a"}\n',
     "surrogates": b'{"text":"\\ud800"}\n',
