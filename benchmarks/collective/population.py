@@ -107,7 +107,9 @@ class Population:
     def _begin(self, fragment: int) -> None:
         for replica in self.replicas:
             if replica.begun < self.step:
-                replica.in_flight[fragment] = self.outer.difference(replica.learner.flat, fragment)
+                replica.in_flight[fragment] = self.outer.outer_gradient(
+                    replica.learner.flat, fragment
+                )
 
     def _finish(self, fragment: int, *, overlapped: bool, last: bool) -> None:
         group = [replica for replica in self.replicas if fragment in replica.in_flight]

@@ -1,4 +1,4 @@
-"""How averaging under one key has gone: what a status shows, and when a person should look."""
+"""Statistics and health of the rounds under one key, for the status."""
 
 from __future__ import annotations
 

@@ -231,9 +231,9 @@ class Averaging:
     def _want(self, event: RoundWanted) -> Effects:
         now_s, key = event.now_s, event.key
         if key in self._wants or event.version <= self._begun.get(key, -1):
-            raise LocalProtocolError(f"version {event.version} of {key} is wanted out of order")
+            raise LocalProtocolError(f"version {event.version} of {key} was requested out of order")
         if not 0 < event.weight <= self._spec.weight_max:
-            raise LocalProtocolError(f"a weight of {event.weight} is none")
+            raise LocalProtocolError(f"invalid weight: {event.weight}")
         self._versions[key] = event.version
         self._expected_s = event.expected_s
         self._ceiling_s[key] = max(self._spec.exchange_ceiling_s, event.slowest_s)
@@ -358,7 +358,7 @@ class Averaging:
 
     def _receive_join(self, now_s: float, peer: PeerID, join: Join) -> Effects:
         if not 0 < join.weight <= self._spec.weight_max:
-            return [Blame(peer, "wants a weight that is none")]
+            return [Blame(peer, "requested an invalid weight")]
         self._state(join.key, peer, join.version)
         want = self._wanted(join.key, join.version)
         if want is not None and self._own not in want.asked:
@@ -424,7 +424,7 @@ class Averaging:
         if want is None or want.join.version != form.version:
             return [Send(peer, Decline(round_id))]
         if not self._is_sound(form):
-            return [Blame(peer, "formed a group that is none")]
+            return [Blame(peer, "formed an invalid group")]
         if peer not in want.asked or not self._is_ours(form, want.join):
             # A stranger, or who was asked by a former life of ours: not to be told apart, and in no case followed.
             self._account(form.key).invitations_refused += 1

@@ -2,7 +2,7 @@
 
 | request, tensors | answer, tensors |
 |---|---|
-| ChunkCall, the caller's numbers of one chunk of the answerer's part | nothing, the mean of that chunk over all members; in a verified run with the last one a signature under the whole part |
+| ChunkCall, the caller's values of one chunk of the answerer's part | nothing, the mean of that chunk over all members; in a verified run with the last one a signature under the whole part |
 | MeanCall | nothing, one chunk of a finished mean, as its owner encoded it |
 
 A chunk is sent as its codec says (`swarm.averaging.codecs`), both ways.

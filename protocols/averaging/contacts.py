@@ -1,8 +1,8 @@
-"""Who may take part, and where the peers that want one round meet.
+"""The peers that may take part, and the rendezvous peer ("meeting place") of each round.
 
-A round has a meeting place: a peer that keeps the list of who has come, and makes the groups. It is the first of all live
-peers in an order that is hashed anew for each round, so no peer has that work for long and none can choose to have it. It
-need not want the round itself: a place that first had to be ready would hold up everybody else.
+The rendezvous peer collects the joins and forms the groups. It is the first live peer in an order that
+is hashed for each round, so the role rotates and nobody can choose it. It need not be ready for the
+round itself, which would hold up the others.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What happens to the averaging core, and what it wants done. Vectors stay with the shell.
+"""The events and effects of the averaging core. Vectors stay in the shell.
 
 Events and effects shared by all cores (Tick, Received, PeerDown, ContactsFound, Send, Blame) are in `protocols.core`.
 """

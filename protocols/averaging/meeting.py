@@ -1,4 +1,4 @@
-"""The meeting place of a round: who has come, when that is enough, and the groups that all their members agree to.
+"""The rendezvous peer ("meeting place") of a round: collects joins, and forms groups that all members accept.
 
 | a group | until |
 |---|---|

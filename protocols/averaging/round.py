@@ -217,7 +217,7 @@ class Round:
             return self._receive_begin(now_s, peer, message)
         sender = self._index.get(peer)
         if sender is None:
-            return [Blame(peer, "speaks in a group that it is not in")]
+            return [Blame(peer, "sent a message to a group that it is not in")]
         if self.given_up is not None:
             return [Send(peer, Leaving(self.round_id))] if isinstance(message, Prepare) else []
         self._dead.discard(sender)
@@ -242,7 +242,7 @@ class Round:
         if self._owner(begin.attempt) != peer or not well_formed(
             begin, len(self._peers), self._quorum
         ):
-            return [Blame(peer, "began an attempt that is not its own, or makes no sense")]
+            return [Blame(peer, "started an attempt that is invalid or not its own")]
         stale = begin.attempt < self._promised or begin.attempt <= self._attempt
         if stale or self._is_far_ahead(begin.attempt) or self.given_up is not None:
             return []
@@ -353,7 +353,7 @@ class Round:
     def _receive_have(self, now_s: float, sender: int, have: Have) -> Effects:
         possible = can_be(have.result, have.attempt, len(self._peers), self._quorum)
         if have.attempt > self._attempts_end or not possible:
-            return [Blame(self._peers[sender], "holds what nobody can")]
+            return [Blame(self._peers[sender], "reported an invalid result")]
         self._begin_round(now_s)
         self._haves.setdefault(have.attempt, {})[sender] = have.result
         self._holders[sender] = have.result
@@ -446,7 +446,7 @@ class Round:
 
     def _receive_trouble(self, now_s: float, sender: int, trouble: Trouble) -> Effects:
         if trouble.accused >= len(self._peers) or trouble.accused == sender:
-            return [Blame(self._peers[sender], "accuses nobody")]
+            return [Blame(self._peers[sender], "accused an invalid member")]
         self._begin_round(now_s)
         self._troubles.add((sender, trouble.accused))
         if self.finished is not None:
@@ -534,7 +534,7 @@ class Round:
         if proposal is None or promise.attempt != proposal.attempt:
             return []
         if not is_sound(promise, len(self._peers), self._quorum):
-            return [Blame(self._peers[sender], "promises what makes no sense")]
+            return [Blame(self._peers[sender], "sent an invalid promise")]
         if proposal.begin is not None:
             return [Send(self._peers[sender], proposal.begin)]  # it did not hear of it
         proposal.promises[sender] = promise

@@ -1,1 +1,1 @@
-"""Every peer has the whole model and trains by itself; now and then groups average how far they have come (DiLoCo)."""
+"""The decisions of a DiLoCo peer: when to train, average and catch up. No torch, clock or I/O."""

@@ -6,7 +6,7 @@ A step of the run is one global batch, whoever trains it. In addition to the rul
   - Training continues while the average is in transit, until the assigned samples run out.
   - Work that is lost with a peer is not credited, so later rounds make up for it.
   - A peer outside the plan fetches the state, says `Joining`, and enters the next round with an
-    empty update. Nobody waits for its download: rounds grow longer until it has caught up.
+    empty outer gradient. Nobody waits for its download: rounds grow longer until it has caught up.
   - A peer on standby fetches nothing until its pause or the run ends.
   - After a missed round a peer asks where the others are, and retries. After `_RETRIES` it
     continues alone; if that forks the run, the smaller side gives way as usual.
@@ -106,7 +106,7 @@ class AdaptiveCollective(Collective):
         self.step = max(self.step, min(self._fragment.version, budget.steps))
         self._follow_plan(trained_to=self.step if self._fragment.trained else 0)
         if self._fragment.may_count:
-            self.workload.handed_in = self.workload.samples
+            self.workload.submitted = self.workload.samples
         self._follow_step()
 
     # --- what the shell reads ---
@@ -214,7 +214,7 @@ class AdaptiveCollective(Collective):
     @property
     def _fresh(self) -> int:
         """Samples that we have trained and not sent."""
-        in_transit = self.workload.handed_in if self._fragment.round != "none" else 0
+        in_transit = self.workload.submitted if self._fragment.round != "none" else 0
         return self.workload.samples - in_transit
 
     def _position(self, share: Share) -> float:
@@ -377,7 +377,7 @@ class AdaptiveCollective(Collective):
     def _apply(self, index: int) -> ApplyMean:
         assert self._outcome is not None
         rates, plan = self._outcome
-        overlapped = self._fragment.trained > self._fragment.handed_in
+        overlapped = self._fragment.trained > self._fragment.submitted
         return replace(super()._apply(index), overlapped=overlapped, rates=rates, plan=plan)
 
     def _train_or_average(self, now_s: float) -> Job | None:
@@ -447,7 +447,7 @@ class AdaptiveCollective(Collective):
             self.step = min(self.budget.steps, self._fragment.called_to)
             self.joined_early += self.steps_to_average > 0
         peers = self.gathering.peers
-        report = self.workload.hand_in(
+        report = self.workload.submit(
             joining=not peers.issuperset(self._joining.keys() & self.contacts)
         )
         self._begun_s = self._now_s

@@ -1,34 +1,35 @@
-"""One peer of a collective run: trains local steps, and averages how far it has come, fragment by fragment.
+"""The core of a collective peer: schedules local steps and rounds, fragment by fragment.
 
 Rules:
-  - One job at a time is done on our model (a step, an outer gradient, a mean applied); rounds go on beside it.
-  - After the steps that `Schedule` names a fragment's outer gradient is taken and averaged. Its mean is applied after
-    `overlap_steps` more, or when it comes; with `overlap_steps_max` trained and no mean here, the peer waits.
-  - Only those with the same outer state of a fragment average it: rounds are named by the state's history.
-  - A round that is missed changes nothing. What was trained stays in the model, and is in the next round's outer gradient.
-    Whoever missed one asks members where they are, and takes over their outer state if they went on (`progress`). Until it
-    knows it trains no further than to the step of the next round: it would lead all others past rounds that they need.
-  - A mean that is rejected counts as a missed round. The shell removes suspended peers from the contacts (`trust`).
-  - A member that begins a round calls the others: who has trained enough since its last one joins at once, its own step jumping
-    to the round's. So the fastest sets the pace, and slower ones take part with as many steps as they have.
-  - After the last step of the run every fragment is averaged once more, so that the outcome has everybody's work in it: the
-    peers' parameters themselves, without momentum.
-  - A peer that adopts the final state without having been in a final round discards its remaining work: the others may have
-    exported that state already.
-  - A peer whose training diverges halts (`Divergence`) until it adopts a newer state from the others.
-  - Who stops before that goes to the next round at once, with what it has. Who stops soon after a member that was in the newest
-    round takes that round's outcome, as the member did: friends who stop together have the same model.
+  - One job runs on the model at a time: a local step, an outer gradient or an outer step. Rounds
+    proceed in the background.
+  - A fragment's outer gradient is averaged at the steps that `Schedule` names. The mean is applied
+    `overlap_steps` later, or when it arrives. After `overlap_steps_max` the peer waits for it.
+  - Only peers with the same outer state average together: a round includes its lineage hash.
+  - A missed round changes nothing, and its work is part of the next outer gradient. The peer asks
+    for the members' status and adopts their outer state if it is newer (`progress`). Until then it
+    stops at the next round's step, so that it leads nobody past a round.
+  - A rejected mean counts as a missed round. The shell removes suspended peers from the contacts
+    (`trust`).
+  - A member that starts a round announces it. Peers with enough local steps join at once and skip
+    to its step, so the fastest sets the pace and stragglers contribute what they have.
+  - After the run's last step, every fragment is averaged once more, without momentum.
+  - A peer that adopts the final state without having been in a final round discards its remaining
+    work, because the others may have exported that state already.
+  - A peer whose training diverges halts (`Divergence`) until it adopts a newer state.
+  - A peer that stops early joins the next round at once. If a member of its latest round has just
+    left, it keeps that round's result instead, so peers that stop together have the same model.
 
-| state | work on the model | rounds |
+| State | Work on the model | Rounds |
 |---|---|---|
-| starting | outer states of members are adopted | none |
-| training | steps, rounds | yes |
-| finished | none; outer states can be fetched | the last ones, until they succeed |
-| stopping | no steps | one for what is left |
-| leaving | ends the job it is in | those on their way end, for `_DRAIN_S` at most |
+| starting | adopts the members' outer state | none |
+| training | local steps and outer steps | yes |
+| finished | none; the outer state can be fetched | the final ones, until they succeed |
+| stopping | no local steps | one for the remaining work |
+| leaving | finishes the current job | those in flight, for at most `_DRAIN_S` |
 
-The shell drives it (`swarm.driver`): events in, effects out, in order. It keeps tensors, answers each job with its event, and
-answers StandingWanted from `standing`.
+The shell (`swarm.collective.peer`) holds the tensors, answers each job with its event, and answers
+`StatusWanted` from `status`.
 """
 
 from __future__ import annotations
@@ -95,27 +96,27 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID
 
 BROKEN_MAX: Final = 3
-"""Steps in a row whose gradient is not finite; then the outer parameters are better than ours."""
+"""Consecutive steps with a non-finite gradient that cause a rollback."""
 LAST_ROUNDS_MAX: Final = 8
-"""Tries of a round after the last step: they are called by the steps that would follow."""
+"""Attempts at the final round. Their versions continue past the run's last step."""
 REJECTIONS_MAX: Final = 6
 """Rejected means in a row, enough to suspend their sources. After that a peer continues alone."""
 CALLED_MAX: Final = 64
-"""Members that are told of a round that begins; the group's meeting place finds the others."""
+"""Members to which a round is announced. The rendezvous peer notifies the others."""
 _LOOK_S: Final = 5.0
-"""Between two looks in the directory that strangers can cause."""
+"""The minimum interval between DHT lookups that non-members can cause."""
 _DRAIN_S: Final = 10.0
 _LOST_MAX_S: Final = 30.0
-"""Training waits no longer than that for what members say: one of them could stop it."""
+"""The longest that training waits for status answers, so that no member can stall it."""
 
 
 class Collective:
     """The core of mode `collective`.
 
     Args:
-      founds: we begin the run, so nobody is asked for a state.
-      kept: `step` and `fragments` are of an earlier life, and worth keeping.
-      verified: what was trained from another outer state than the one that we have is of no use: nobody could recompute it.
+      founds: this peer creates the run, and fetches no state.
+      kept: `step` and `fragments` come from a checkpoint.
+      verified: adopting an outer state discards the local steps, which were tied to the old one.
       halts: see `Divergence`.
       has_data: without data a peer never trains, and is ready only with the run's final state.
       is_known: see `PeerProgress`.
@@ -226,14 +227,14 @@ class Collective:
         self.ready = is_over if self._kept else self._founds
         if not self.ready:
             self.progress.newcomer(now_s, counts=self._kept)
-        return [*self._ask(now_s), *self._go_on(now_s)]
+        return [*self._ask(now_s), *self._advance(now_s)]
 
     def handle(self, event: CollectiveEvent) -> list[CollectiveEffect]:
         """Take one event and say what is to be done, in this order."""
         if self._left:
             return []
         done = self._take(event)
-        return [*done, *self._ask(event.now_s), *self._go_on(event.now_s)]
+        return [*done, *self._ask(event.now_s), *self._advance(event.now_s)]
 
     def _take(self, event: CollectiveEvent) -> Sequence[CollectiveEffect]:
         match event:
@@ -306,9 +307,7 @@ class Collective:
     def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
         """A member averages a fragment: join it at once, if we may."""
         if call.fragment >= len(self.fragments):
-            return [
-                Blame(peer, f"begins a round of fragment {call.fragment}, which the run has not")
-            ]
+            return [Blame(peer, f"announces a round of nonexistent fragment {call.fragment}")]
         if peer not in self.contacts:
             return self._stranger(now_s)
         fragment = self.fragments[call.fragment]
@@ -385,7 +384,7 @@ class Collective:
 
     def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
         if status.fragments and len(status.fragments) != len(self.fragments):
-            return [Blame(peer, f"says that the model has {len(status.fragments)} fragments")]
+            return [Blame(peer, f"reports that the model has {len(status.fragments)} fragments")]
         self.progress.answered(peer, status)
         return ()
 
@@ -462,7 +461,7 @@ class Collective:
         self.missed_in_row = self.rejected_in_row = 0
         self.last_round_s = now_s
 
-    def _go_on(self, now_s: float) -> list[CollectiveEffect]:
+    def _advance(self, now_s: float) -> list[CollectiveEffect]:
         """Begin the next job, if there is one and nothing else is being done."""
         if now_s >= self._leaving_at_s or (self._is_leaving and self._nothing_on_its_way()):
             self._left = True
@@ -534,7 +533,7 @@ class Collective:
         if fragment.called_to > fragment.round_version:
             version = fragment.called_to
         fragment.begin(version=version, step=self.step)
-        # Who has nothing to hand in counts for one step, so that others are not alone.
+        # An empty outer gradient counts as one step, so that the peer can complete a group.
         weight = min(max(1, fragment.trained), int(self._spec.averaging.weight_max))
         alone = not self.contacts or self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
         return BeginRound(index, version, fragment.line, weight, alone)

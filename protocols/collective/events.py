@@ -1,4 +1,4 @@
-"""What happens to the core of a collective run, and what it wants done. Tensors stay with the shell."""
+"""The events and effects of the collective core. Tensors stay in the shell."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class TimedStep(Trained):
 
 @dataclass(frozen=True, slots=True)
 class RoundBegun:
-    """The outer gradient of a fragment was taken, and is on its way; or could not be, since it is not finite."""
+    """A fragment's outer gradient is in flight, unless it was not finite."""
 
     now_s: float
     fragment: int
@@ -70,12 +70,12 @@ class MeanRejected(RoundMissed):
     """The mean failed its test. The round is repeated, with the work that was in it."""
 
     ours: bool = False
-    """Our own update is faulty, so our work is discarded."""
+    """Our outer gradient is faulty, so our work is discarded."""
 
 
 @dataclass(frozen=True, slots=True)
 class MeanApplied:
-    """The outer step that was wanted is done; or could not be, since its outcome is not finite, and nothing has changed."""
+    """The outer step is done. If its result was not finite, nothing has changed."""
 
     now_s: float
     fragment: int
@@ -84,7 +84,7 @@ class MeanApplied:
 
 @dataclass(frozen=True, slots=True)
 class RolledBack:
-    """Our own parameters are the outer ones again."""
+    """The local parameters are the outer ones again."""
 
     now_s: float
 
@@ -132,7 +132,7 @@ class StateFailed:
 
 @dataclass(frozen=True, slots=True)
 class StateAdopted:
-    """The fetched state is ours; or could not be taken, since the outcome is not finite, and nothing has changed."""
+    """The fetched state was adopted. If the result was not finite, nothing has changed."""
 
     now_s: float
     fragment: int
@@ -141,7 +141,7 @@ class StateAdopted:
 
 @dataclass(frozen=True, slots=True)
 class OuterTaken:
-    """Our own parameters of a fragment are the outer ones."""
+    """The local parameters of a fragment are the outer ones."""
 
     now_s: float
     fragment: int
@@ -149,7 +149,7 @@ class OuterTaken:
 
 @dataclass(frozen=True, slots=True)
 class StopWanted:
-    """We train no further step, before the run's last one: average what is left, so that those who stop together have one model."""
+    """Stop before the end of the run, after averaging the remaining work."""
 
     now_s: float
 
@@ -197,12 +197,12 @@ class TrainStep:
 
 @dataclass(frozen=True, slots=True)
 class BeginRound:
-    """Work: take the outer gradient of a fragment, and send it on its way to be averaged. Answer: RoundBegun."""
+    """Work: compute a fragment's outer gradient and submit it for averaging. Answer: RoundBegun."""
 
     fragment: int
     version: int
     line: bytes
-    """Of the outer state that it is relative to: only those with the same may average."""
+    """The lineage hash of the outer state. Only peers with the same one form a group."""
     weight: float
     """Local steps that are in it; in an adaptive run, samples."""
     alone: bool
@@ -219,7 +219,7 @@ class ApplyMean:
     overlapped: bool
     version: int
     lines: tuple[bytes, ...]
-    """What the outer state is called then."""
+    """The lineage hashes of the resulting outer state."""
     rates: OuterRates | None = None
     plan: Plan | None = None
     """In an adaptive run: the rates of this outer step, and the plan of the next round."""
@@ -227,12 +227,12 @@ class ApplyMean:
 
 @dataclass(frozen=True, slots=True)
 class RollBack:
-    """Work: set our own parameters to the outer ones, with a new optimizer. Answer: RolledBack."""
+    """Work: set the local parameters to the outer ones, with a new optimizer. Answer: RolledBack."""
 
 
 @dataclass(frozen=True, slots=True)
 class TakeOuter:
-    """Work: set a fragment of our own parameters to the outer ones. Answer: OuterTaken."""
+    """Work: set a fragment of the local parameters to the outer ones. Answer: OuterTaken."""
 
     fragment: int
 
@@ -243,7 +243,7 @@ class AdoptState:
 
     fragment: int
     counted: bool
-    """It has what we handed in last: that is no longer ours alone."""
+    """The state already includes our last submitted outer gradient."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,7 +275,7 @@ class FetchState:
     peer: PeerID
     fragment: int
     witnesses: tuple[PeerID, ...] = ()
-    """Others that say they have the same. What most of them do not have is false."""
+    """Other members that report the same state. Most of them must confirm it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""How a model is cut in fragments, and at which steps each is averaged. All peers compute the same from the run alone."""
+"""Divides a model into fragments and schedules their rounds, identically on all peers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rounds that others have begun: who hears of one joins it as soon as it has trained enough."""
+"""Rounds that other members have announced. A peer joins one once it has enough local steps."""
 
 from __future__ import annotations
 

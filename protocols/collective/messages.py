@@ -1,8 +1,8 @@
-"""What peers of a collective run say to each other, besides what forming groups takes. Everything here is small.
+"""The control messages of a collective run, apart from those that form groups.
 
 | service | request | answer |
 |---|---|---|
-| `collective` | StandingWanted | Standing |
+| `collective` | StatusWanted | PeerStatus |
 | `collective` (cast) | RoundBegins | |
 | `collective` (cast) | Overtaken | |
 | `collective` (cast) | Leaving | |
@@ -24,7 +24,7 @@ from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, 
 T = TypeVar("T")
 FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 Line = Annotated[bytes, Size(16, 16)]
-"""Names the history of a fragment's outer state: which groups averaged it, at which steps, in which order."""
+"""A lineage hash. It identifies a fragment's outer state by the rounds that produced it."""
 HISTORY_MAX: Final = 8
 
 
@@ -105,7 +105,7 @@ def encode_message(message: Message) -> dict[str, Any]:
 def decode_message_untrusted(data: Any) -> Message:
     """Check and build one message. Raises RemoteProtocolError only."""
     if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a message of a collective run is a map of tag and body")
+        raise RemoteProtocolError("a collective message must be a map of tag and body")
     shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
     if shape is None:
         raise RemoteProtocolError("unknown message of a collective run")

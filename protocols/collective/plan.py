@@ -40,7 +40,7 @@ class Report:
     """What a peer states when it joins a round. Times are 0 until they have been measured."""
 
     samples: Count = 0
-    """The work in its update."""
+    """The work in its outer gradient."""
     backlog: Count = 0
     """Samples that are assigned to it and not trained yet."""
     sample_s: Seconds = 0.0

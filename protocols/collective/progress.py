@@ -1,4 +1,4 @@
-"""Where the others are: asked by a newcomer, and by whoever has reason to doubt that it is where they are.
+"""Catching up: a joining or lagging peer polls the members' status and fetches their outer state.
 
 | state | what happens |
 |---|---|

@@ -1,4 +1,4 @@
-"""One fragment of the model: the history of its outer state, and the round that it is in."""
+"""One fragment of the model: the lineage of its outer state, and its current round."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FIRST_LINE: Final = hashlib.blake2b(b"murmura outer state", digest_size=16).dige
 
 
 def line_after(line: bytes, version: int, group: Collection[PeerID]) -> bytes:
-    """Name the state after a round: peers that averaged the same at the same steps, from the same state, have the same."""
+    """Return the lineage hash after a round: a hash of the previous one, the version and the group."""
     digest = hashlib.blake2b(line + version.to_bytes(8, "big"), digest_size=16)
     for peer in sorted(group):
         digest.update(len(peer).to_bytes(2, "big") + peer)
@@ -40,13 +40,13 @@ class Fragment:
     lines: tuple[bytes, ...] = (FIRST_LINE,)
     """Of its outer state, newest first."""
     trained: int = 0
-    """Local steps since what we last handed in."""
+    """Local steps that are in no applied mean yet."""
     round: Literal["none", "beginning", "averaging", "arrived"] = "none"
     round_version: int = 0
     """Of the round it is in, or was in last, whatever came of it."""
     begun_at_step: int = 0
-    handed_in: int = 0
-    """Local steps in the outer gradient that is on its way."""
+    submitted: int = 0
+    """Local steps in the outer gradient that is in flight."""
     group: tuple[PeerID, ...] = field(default=())
     has_missed: bool = False
     """Its last round."""
@@ -55,7 +55,7 @@ class Fragment:
     cancelled: int = 0
     """The version of the last round that we gave up."""
     may_count: int = 0
-    """The version of the first round that we missed and that others may have finished with our outer gradient; 0: of none."""
+    """The first missed round that others may have finished with our outer gradient; 0 if none."""
     plan: Plan | None = None
     """Of its next round, in an adaptive run."""
 
@@ -75,7 +75,7 @@ class Fragment:
         self.has_missed = False
         self.round_version = version
         self.begun_at_step = step
-        self.handed_in = self.trained
+        self.submitted = self.trained
 
     @property
     def next_lines(self) -> tuple[bytes, ...]:
@@ -87,20 +87,22 @@ class Fragment:
         """The mean has become part of the outer state."""
         self.lines = self.next_lines
         self.version = self.round_version
-        self.trained -= self.handed_in
+        self.trained -= self.submitted
         self.may_count = 0
         self.round = "none"
 
     def has_counted(self, version: int, *, has_ours: bool) -> bool:
-        """Tell whether a state of this version, after a round we missed, has what we handed in. When more rounds have followed
-        it is taken for counted: to lose it is better than to count it twice."""
+        """Tell whether a state of this version includes the outer gradient of a round that we missed.
+
+        After further rounds it is assumed to, because losing work is better than counting it twice.
+        """
         if not self.may_count or version < self.may_count:
             return False
         return has_ours if version == self.may_count else True
 
     def adopt(self, version: int, lines: tuple[bytes, ...], *, counted: bool) -> None:
-        """Somebody's outer state is ours. What we have trained since stays."""
+        """Adopt a member's outer state, and keep the local steps that it does not include."""
         self.version, self.lines = version, lines[:HISTORY_MAX]
         if counted:
-            self.trained -= self.handed_in
+            self.trained -= self.submitted
             self.may_count = 0

@@ -1,4 +1,4 @@
-"""The end of one peer's part in a run that goes on: when it stopped, and who had left shortly before."""
+"""Stopping before the run ends: when this peer stopped, and which members left shortly before."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Whose outer state to take: what members say of theirs, compared with our own.
+"""Chooses the outer state to adopt, by comparing the members' lineage hashes with our own.
 
-Members of a round always end with the same state. Who missed one finds others ahead of it on its own line, and follows; two
-sides that averaged apart have different lines, and the smaller one gives way. Nobody follows one member against several
-others that say the same as we do: a single liar moves nobody where three are honest.
+A peer that missed a round finds the others ahead on its own lineage, and follows them. After a
+partition the lineages differ, and the smaller side adopts the larger one's state. A single
+Byzantine member cannot outvote several that agree with us.
 """
 
 from __future__ import annotations

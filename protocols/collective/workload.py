@@ -17,8 +17,8 @@ class Workload:
     def __init__(self) -> None:
         self.samples = 0
         """Trained, and in no average yet."""
-        self.handed_in = 0
-        """Those of them that are in the latest update."""
+        self.submitted = 0
+        """Those of them that are in the latest outer gradient."""
         self._assigned: deque[range] = deque()
         self._steps: deque[Cost] = deque(maxlen=_RECENT_STEPS)
         self._links_s: deque[float] = deque(maxlen=_RECENT_ROUNDS)
@@ -48,11 +48,11 @@ class Workload:
         return tuple(taken)
 
     def averaged(self) -> None:
-        self.samples, self.handed_in = self.samples - self.handed_in, 0
+        self.samples, self.submitted = self.samples - self.submitted, 0
 
     def rolled_back(self, *, in_transit: bool) -> None:
-        """The local model has lost its work. An update that is in transit still counts."""
-        self.samples = self.handed_in = self.handed_in if in_transit else 0
+        """The local model has lost its work. An outer gradient in flight still counts."""
+        self.samples = self.submitted = self.submitted if in_transit else 0
 
     def timed_step(self, samples: int, gradient_s: float, overhead_s: float) -> None:
         self._steps.append(
@@ -76,8 +76,8 @@ class Workload:
             statistics.median_low([step.overhead_s for step in self._steps] or [0.0]),
         )
 
-    def hand_in(self, *, joining: bool) -> Report:
-        self.handed_in, cost = self.samples, self.cost
+    def submit(self, *, joining: bool) -> Report:
+        self.submitted, cost = self.samples, self.cost
         linked = len(self._links_s) > 1  # the first round includes connecting
         return Report(
             samples=self.samples,

@@ -1,1 +1,1 @@
-"""Averaging: the arithmetic of each scheme, apart from who meets whom."""
+"""Fault-tolerant all-reduce: codecs, sharding, robust means and the exchange over the network."""

@@ -1,10 +1,10 @@
-"""Group averaging over the network: `Averager` finds others that want the same round, and averages a vector with them.
+"""Fault-tolerant all-reduce: `Averager` forms a group for a round, and averages a vector within it.
 
-The decisions are those of `protocols.averaging`; this shell holds the vectors. The event loop never waits for torch: numbers are
-encoded, summed and hashed on the codec thread.
+`protocols.averaging` makes the decisions, and this shell holds the vectors. Encoding, summing and
+hashing run on the codec thread, so the event loop never waits for torch.
 
-    members' messages --> Averaging --effects--> an exchange, or fetching a mean (swarm.averaging.exchange)
-                          Averaging --effects--> casts, and the answer to whoever waits for the average
+    members' messages --> Averaging --effects--> an exchange, or a fetch of the mean (`exchange`)
+                          Averaging --effects--> messages, and the result for the caller of `average`
 """
 
 from __future__ import annotations
@@ -78,55 +78,55 @@ from murmura.swarm.hosting.finite import is_finite
 log = logging.getLogger(__name__)
 
 CHUNK_ELEMENTS: Final = 1 << 19
-"""Numbers in one call: 2 MB of float32, some milliseconds on a fast line, so that summing overlaps sending."""
+"""Elements per call: 2 MB of float32, small enough that summing overlaps with sending."""
 _ALL_HOLD_SHARE: Final = 0.1
 """Of a round's time, to wait until the others hold the mean, too: a copy takes about as long."""
 _DIAL_S: Final = 10.0
 _SLOW_BYTES_PER_S: Final = 1 << 17
-"""Of a line. Nobody knows what an exchange takes before the first, in which members behind routers still find each other."""
+"""The bandwidth assumed for the first exchange, which includes connecting through NATs."""
 _NOT_BEGUN_S: Final = 15.0
-"""How long a member's numbers are held for an exchange that has not begun here."""
+"""How long a member's chunk is held for an exchange that has not started here."""
 
 
 class RoundAbortedError(Exception):
-    """Nothing was averaged, and nothing has changed.
+    """The round produced no mean, and nothing has changed.
 
     Attributes:
-      newest: the version at which most others are, as far as is known.
-      begun: our vector may count for others all the same; this version cannot be wanted again.
+      newest: the version that most other peers are known to have.
+      begun: other peers may still count our vector, so this version cannot be requested again.
     """
 
     def __init__(self, reason: str, *, newest: int, begun: bool) -> None:
-        super().__init__(f"the round was given up: {reason}")
+        super().__init__(f"the round was aborted: {reason}")
         self.reason = reason
         self.newest = newest
         self.begun = begun
 
 
 class NotFiniteError(RoundAbortedError):
-    """What should be averaged has values that are infinite or NaN."""
+    """The vector has infinite or NaN values."""
 
     def __init__(self, version: int) -> None:
-        super().__init__("our own numbers are not finite", newest=version, begun=False)
+        super().__init__("the local vector is not finite", newest=version, begun=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Averaged:
-    """What a round came to: the same for all that finish it."""
+    """The result of a round, which is identical at all members that finish it."""
 
     mean: Tensor
     """(n,) float32, the caller's own. Empty if `encoded` holds it."""
     encoded: EncodedVector | None = None
     group: tuple[PeerID, ...]
-    """Whose vectors are in it, in PeerID order."""
+    """The members whose vectors are in the mean, in PeerID order."""
     weights: tuple[float, ...]
-    """Theirs."""
+    """Their weights."""
     left_out: tuple[PeerID, ...]
     """Members of the group whose vectors are not."""
     attempts: int
     bytes_sent: int
     bytes_received: int
-    """Of the vectors' numbers, by this node, in all attempts."""
+    """This node's payload in all attempts, without framing."""
     seconds: Phases
     notes: tuple[bytes, ...] = ()
     """Of the group, in its order."""
@@ -149,7 +149,7 @@ class Averaged:
 
 @dataclass(slots=True)
 class _Wanted:
-    """One round that somebody here waits for."""
+    """A round that a local caller is waiting for."""
 
     vector: Tensor
     version: int
@@ -261,7 +261,7 @@ class Averager:
         return wire if notary is None else {**wire, **notary.wire(self.limits)}
 
     def found(self, peers: Sequence[PeerID]) -> None:
-        """Take what the directory says: these may take part."""
+        """Update the peers that may take part, as listed in the DHT."""
         self._driver.feed(ContactsFound(trio.current_time(), tuple(peers)))
 
     def expect(self, gathering: Gathering) -> None:
@@ -319,9 +319,9 @@ class Averager:
           NotFiniteError: the vector has gone non-finite; it was sent to nobody.
         """
         if str(vector.dtype) != "torch.float32" or vector.dim() != 1:
-            raise LocalProtocolError("what is averaged is a vector of float32")
+            raise LocalProtocolError("only a float32 vector can be averaged")
         if key in self._wanted:
-            raise LocalProtocolError(f"a round of {key} is wanted here already")
+            raise LocalProtocolError(f"a round of {key} is already in progress")
         tools = self._tools
         if not await tools.codec_thread.run_own(lambda: all(map(is_finite, spool.blocks(vector)))):
             raise NotFiniteError(version)
@@ -368,7 +368,7 @@ class Averager:
         if spare is None or spare.data_ptr() in served or self._tools.notary is not None:
             return self._tools.memory_for_mean(len(vector))
         if (spare.shape, spare.dtype) != (vector.shape, vector.dtype) or not spare.is_contiguous():
-            raise LocalProtocolError("spare memory is a vector like the one that is averaged")
+            raise LocalProtocolError("spare memory must match the averaged vector")
         return spare
 
     async def _owned(self, result: Averaged, wanted: _Wanted) -> Averaged:
@@ -537,7 +537,7 @@ class Averager:
 
     def _abort(self, effect: RoundAborted) -> None:
         log.info(
-            "round given up: key=%s version=%d reason=%s", effect.key, effect.version, effect.reason
+            "round aborted: key=%s version=%d reason=%s", effect.key, effect.version, effect.reason
         )
         self._give_up(effect.key, effect.version)
         wanted = self._wanted[effect.key]
@@ -590,12 +590,12 @@ class Averager:
                 if exchange is not None and exchange.effect.exchange == call.exchange:
                     return exchange
                 if exchange is not None and exchange.effect.exchange > call.exchange:
-                    raise Refusal("overtaken", "this round goes on with another attempt")
+                    raise Refusal("overtaken", "this round has moved to a later attempt")
                 gone = held.given_up if held is not None else not self.core.knows(call.round_id)
                 if gone:
-                    raise Refusal("not-here", "this peer is in no such round")
+                    raise Refusal("not-here", "this peer is not in that round")
                 await self._changed.wait()
-        raise Refusal("busy", "this exchange has not begun here")
+        raise Refusal("busy", "this exchange has not started here")
 
     def _chunk_of_mean(self, call: MeanCall) -> Answer:
         held = self._held.get(call.round_id)

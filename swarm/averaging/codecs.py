@@ -1,4 +1,4 @@
-"""How the numbers of a chunk travel. All sums are in float32, whatever travels."""
+"""Wire encodings of a chunk. Sums are always computed in float32."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from murmura.swarm.tensors import e3m0
 from murmura.swarm.tensors.wire import from_wire, to_wire
 
 BLOCK: Final = 1024
-"""Numbers that share one scale in `int8`: 0.4 % more bytes, and a large number coarsens no more than these."""
+"""Elements per scale in `int8`. This adds 0.4% and confines an outlier's effect to its block."""
 _FLOAT16_MAX: Final = 65504.0
 
 
 class Codec(Protocol):
-    """Turns float32 into what travels, and back. Used on a codec thread."""
+    """Encodes float32 values for the wire and decodes them. Used on the codec thread."""
 
     name: str
     direct: bool
-    """Its numbers travel as they lie in memory."""
+    """Whether the wire format is the tensor's own memory."""
 
     def specs(self, elements: int) -> tuple[TensorSpec, ...]:
-        """Say which tensors travel for so many numbers."""
+        """Return the dtypes and shapes of the encoding of `elements` values."""
         ...
 
     def encode(self, values: Tensor) -> tuple[WireTensor, ...]:
@@ -76,7 +76,7 @@ class BlockCodec(ABC):
 
 
 class Plain:
-    """Each number as a float of one dtype; too large ones become the largest that it has."""
+    """A cast to a floating-point dtype. Values beyond the range of float16 are clamped."""
 
     def __init__(self, dtype: torch.dtype) -> None:
         self.name = str(dtype).removeprefix("torch.")
@@ -96,7 +96,7 @@ class Plain:
 
 
 class Int8:
-    """Blocks of whole numbers from -127 to 127, each block with its own scale: off by at most 1/254 of its largest number."""
+    """Blockwise 8-bit quantization. The error is at most 1/254 of the block's largest value."""
 
     name = "int8"
     direct = False
@@ -141,7 +141,7 @@ class Int8:
 
 
 class E3M0:
-    """Four bits for each number, see `swarm.tensors.e3m0`; too large ones become the largest that it has."""
+    """4-bit floats, see `swarm.tensors.e3m0`. Values beyond their range are clamped."""
 
     name = "e3m0"
     direct = False
@@ -163,17 +163,17 @@ CODECS: Final[dict[str, Codec]] = {
 
 
 def codec_of_means(codec: Codec, members: int = MEMBERS_MAX) -> Codec:
-    """Return how means travel. The errors of many members' numbers cancel out, that of their mean does not: four bits are too few."""
+    """Return the codec of means. Its error is not averaged away, so 4 bits are too few."""
     if isinstance(codec, BlockCodec):
         return codec.of_means(members)
     return CODECS["int8"] if codec.name == E3M0.name else codec
 
 
 def decode_untrusted(codec: Codec, tensors: Sequence[WireTensor], elements: int) -> Tensor:
-    """Check what a peer sent for these numbers, and decode it. Raises RemoteProtocolError only."""
+    """Validate and decode a chunk from a peer. Raises RemoteProtocolError only."""
     specs = tuple(tensor.spec for tensor in tensors)
     if specs != codec.specs(elements):
-        raise RemoteProtocolError(f"a chunk of {elements} numbers in {codec.name} has another form")
+        raise RemoteProtocolError(f"a chunk is not {elements} values in {codec.name}")
     values = codec.decode(tensors, elements)
     if not is_finite(values):
         raise RemoteProtocolError("a chunk has values that are not finite")

@@ -1,11 +1,11 @@
-"""One exchange of a vector among the members of a group: a butterfly all-reduce, chunk by chunk, over calls.
+"""One butterfly all-reduce of a vector among the members of a group.
 
-Each member owns a part. A member sends its own numbers of a part to the part's owner, one chunk in a call; the answer is the
-mean of that chunk, and comes when the owner has everybody's. Several chunks are on their way at once, so that summing and
-sending overlap. A number crosses the network twice for each member, however many there are.
+Each member owns a shard ("part"). The others send it their values of that shard, one chunk per call,
+and the response is the chunk's mean. Several chunks are in flight at once, so that summing overlaps
+with sending. Each member sends about twice the vector, whatever the size of the group.
 
-The owner sums in PeerID order, so its result does not depend on who was first; what it sends is what it keeps, so all hold
-the same bits, in any codec. Hashes of the encoded chunks show it.
+The owner sums in PeerID order and keeps the encoded mean that it sends. All members therefore hold
+the same bits with any codec, and they compare hashes of the encoded chunks to confirm it.
 """
 
 from __future__ import annotations
@@ -45,22 +45,22 @@ log = logging.getLogger(__name__)
 
 AVERAGING_SERVICE: Final = "averaging"
 IN_FLIGHT: Final = 4
-"""Chunks on their way to one member: enough that its line is never idle while it sums."""
+"""Chunks in flight to one member: enough to keep its link busy while it sums."""
 IN_FLIGHT_ALL: Final = 64
-"""To all of them: each takes a stream, and its memory here and there. One to each member at the least."""
+"""Chunks in flight to all members, but at least one each. Each takes a stream and its buffers."""
 SHARD_RATIO_MAX: Final = 2
 """The largest shard over the equal one, whatever bandwidth its owner states."""
 _BUSY_S: Final = 1.0
 """The longest between two tries at a member that says it is busy."""
 _OWNERS_SHARE: Final = 0.7
-"""Of an exchange's time for an owner to miss a member: its askers wait longer, and so do not blame it for that member."""
+"""An owner times out after this share of the deadline, so it is not blamed for a late member."""
 
 Chunk: TypeAlias = tuple[WireTensor, ...]
 Combine: TypeAlias = Callable[[Sequence[Tensor], Sequence[float]], Tensor | None]
 
 
 class ExchangeFailedError(Exception):
-    """It cannot be finished because of one member."""
+    """The exchange cannot finish because of one member."""
 
     def __init__(self, peer: PeerID, reason: str) -> None:
         super().__init__(f"peer {peer.short}: {reason}")
@@ -117,7 +117,7 @@ class Tools:
 
 @dataclass(slots=True)
 class Bytes:
-    """What one round has cost this node, of numbers as they travel; frames and messages come on top."""
+    """This node's payload in one round, without framing and protocol messages."""
 
     sent: int = 0
     received: int = 0
@@ -154,7 +154,7 @@ def _hash(chunk: Chunk) -> bytes:
 
 
 class Cut:
-    """How the vector is cut among the members of an exchange."""
+    """The division of a vector into the members' shards, and of those into chunks."""
 
     def __init__(self, effect: StartExchange | FetchMean, elements: int, tools: Tools) -> None:
         self.members = [member.peer for member in effect.members]
@@ -298,26 +298,26 @@ class Exchange:
         for entry in self._sums:
             entry.done.set()
 
-    # --- our numbers, to the owners ---
+    # --- sending to the owners ---
 
     async def _send_chunks(self, part: int, peer: PeerID, line: Iterator[int]) -> None:
         for chunk in line:
             await self._send_chunk(part, peer, chunk)
 
     async def _send_chunk(self, part: int, peer: PeerID, chunk: int) -> None:
-        """Give the owner our numbers of one chunk, and take its mean."""
+        """Send our values of one chunk to its owner, and receive their mean."""
         tools, span = self._tools, self._cut.chunks[part][chunk]
-        numbers = self._vector[span]
+        values = self._vector[span]
         if tools.codec.direct:
             assert self._values is not None
-            encoded = tools.codec.encode(numbers)
+            encoded = tools.codec.encode(values)
             into = [bytes_of(self._values[span])]
         else:
-            encoded = await tools.codec_thread.run_own(tools.codec.encode, numbers)
+            encoded = await tools.codec_thread.run_own(tools.codec.encode, values)
             into = _places(self._cut.mean_codec, span)
         call = ChunkCall(self.effect.round_id, self.effect.exchange, chunk)
         signature, answer = await self._ask(peer, call, encoded, into)
-        spool.release(numbers)
+        spool.release(values)
         if signature is not None:
             self._signatures[part] = signature
         self._count.sent += _size(encoded)
@@ -331,7 +331,7 @@ class Exchange:
             assert self._values is not None
             far_off = functools.partial(self._promise.is_far_off, self._values, span)
             if await tools.codec_thread.run_own(far_off):
-                raise ExchangeFailedError(peer, "its sum is far from what we have handed in")
+                raise ExchangeFailedError(peer, "its sum is far from our outer gradient")
 
     async def _ask(
         self, peer: PeerID, call: ChunkCall, encoded: Chunk, into: Sequence[memoryview]
@@ -352,7 +352,7 @@ class Exchange:
                 if error.code != "busy" or left_s <= 0:
                     raise ExchangeFailedError(peer, str(error)) from error
                 await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, _BUSY_S)  # each time the numbers travel again
+                pause_s = min(2 * pause_s, _BUSY_S)  # each retry sends the chunk again
                 continue
             except CALL_FAILURES as error:
                 raise ExchangeFailedError(peer, str(error)) from error
@@ -371,7 +371,7 @@ class Exchange:
     # --- our part ---
 
     async def _reduce_all(self) -> None:
-        """Sum our part, chunk by chunk, as the others' numbers come."""
+        """Sum our part, chunk by chunk, as the other members' values arrive."""
         pace = self._tools.pace(len(self._sums), self.effect.deadline_s, _OWNERS_SHARE)
         with trio.move_on_after(self.effect.deadline_s * _OWNERS_SHARE) as scope, pace.scope:
             for chunk in range(len(self._sums)):
@@ -383,7 +383,7 @@ class Exchange:
                     p for p in self._cut.members if p != self._me and p not in entry.received
                 ]
                 if missing and entry.encoded is None:
-                    raise ExchangeFailedError(missing[0], "its numbers did not come in time")
+                    raise ExchangeFailedError(missing[0], "timed out waiting for its values")
             raise ExchangeFailedError(self._me, "summing took too long")
 
     async def _reduce(self, chunk: int) -> None:
@@ -415,8 +415,8 @@ class Exchange:
         for peer, tensors in received.items() if self._promise is not None else ():
             assert self._promise is not None
             if not self._promise.is_kept(peer, span, _hash(tensors), tensors):
-                raise _BadChunkError(peer, "sent other numbers than it had signed")
-        vectors = [self._numbers_of(peer, span, received) for peer in self._cut.members]
+                raise _BadChunkError(peer, "sent values that differ from those it signed")
+        vectors = [self._values_of(peer, span, received) for peer in self._cut.members]
         if (inputs := self.inputs) is not None:
             vectors = inputs.admit(span.start, vectors)
             inputs.keep(span, codec, [received.get(peer, ()) for peer in self._cut.members])
@@ -442,8 +442,8 @@ class Exchange:
             for values, share in zip(vectors[1:], shares[1:], strict=True):
                 out.add_(values, alpha=share)
 
-    def _numbers_of(self, peer: PeerID, span: slice, received: dict[PeerID, Chunk]) -> Tensor:
-        """Return a member's numbers of one chunk. Raises _BadChunkError."""
+    def _values_of(self, peer: PeerID, span: slice, received: dict[PeerID, Chunk]) -> Tensor:
+        """Return a member's values of one chunk. Raises _BadChunkError."""
         if peer == self._me:
             return self._vector[span]
         try:
@@ -452,14 +452,16 @@ class Exchange:
             raise _BadChunkError(peer, error.reason) from error
 
     async def answer(self, peer: PeerID, call: ChunkCall, tensors: Chunk) -> tuple[Any, Chunk]:
-        """Take a member's numbers of one chunk, and return its mean once it is summed. Raises Refusal, RemoteProtocolError.
+        """Take a member's values of one chunk, and return its mean once it is summed. Raises Refusal, RemoteProtocolError.
 
         With the last chunk comes our signature under all of them, in a verified run.
         """
         if self._over:
             raise Refusal("overtaken", "this exchange is over here")
         if peer not in self._cut.members or call.chunk >= len(self._sums):
-            raise RemoteProtocolError("no member of this exchange, or no such chunk")
+            raise RemoteProtocolError(
+                "the sender is not in this exchange, or the chunk does not exist"
+            )
         entry = self._sums[call.chunk]
         self._count.received += _size(tensors)
         if peer not in entry.received:  # else it asks again, and the first time counts
@@ -497,9 +499,9 @@ async def fetch_mean(
             with trio.move_on_after(effect.deadline_s), pace.scope:
                 mean = await _fetch_from(tools, effect, cut, holder, count, pace)
                 if own is not None and await tools.codec_thread.run_own(_is_far, own, mean, cut):
-                    raise ExchangeFailedError(holder, "its mean is far from our update")
+                    raise ExchangeFailedError(holder, "its mean is far from our outer gradient")
                 return mean
-            failure = ExchangeFailedError(holder, "its mean did not come in time")
+            failure = ExchangeFailedError(holder, "timed out waiting for its mean")
         except ExchangeFailedError as error:
             failure = error
     assert failure is not None
@@ -577,7 +579,7 @@ def _take_part(
             values[span] = decoded
         advance()
     if digest_of(chunks) != digest:
-        raise RemoteProtocolError("sent another mean than was agreed on")
+        raise RemoteProtocolError("sent a mean that does not match the agreed hash")
 
 
 def layout_of(elements: int, codec: Codec, chunk_elements: int, *, common: bytes = b"") -> bytes:

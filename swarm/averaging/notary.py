@@ -1,4 +1,4 @@
-"""What a verified run adds to an exchange: members sign what they will send, and are held to it. See `swarm.verification`."""
+"""Commitments in a verified run: members sign their vectors before sending. See `swarm.verification`."""
 
 from __future__ import annotations
 

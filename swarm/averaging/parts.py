@@ -1,4 +1,4 @@
-"""How a vector is cut: a part for each member to reduce, and each part in chunks that are sent one by one."""
+"""Divides a vector into one shard ("part") per member, and each shard into chunks."""
 
 from __future__ import annotations
 

@@ -157,7 +157,7 @@ class AdaptivePeer(CollectivePeer):
         return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
 
     async def _evaluate_if_due(self) -> Evaluation | None:
-        if not (self._group_evaluates if self._is_shared else self._is_look_due()):
+        if not (self._group_evaluates if self._is_shared else self._is_evaluation_due()):
             return None
         self._group_evaluates, started_s = False, trio.current_time()
         evaluation = await self._compute.run_own(self._holder.evaluate, self._retain)

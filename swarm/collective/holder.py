@@ -1,4 +1,4 @@
-"""A peer's own model and the outer state, and everything that is done to them: on the compute thread, one job at a time."""
+"""A peer's local model and outer state. Operations run on the compute thread, one at a time."""
 
 from __future__ import annotations
 
@@ -47,22 +47,22 @@ _MEMBER_BYTES: Final = NAME_BYTES
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """What a fragment's outer state is called."""
+    """The identity of a fragment's outer state: its version and its recent lineage hashes."""
 
     version: int = 0
     lines: tuple[bytes, ...] = (FIRST_LINE,)
     members: tuple[bytes, ...] = ()
-    """Whose outer gradients were in its newest round: `member_name` of each."""
+    """The `member_name` of each peer whose outer gradient was in the latest round."""
     plan: Plan | None = None
 
 
 class Holder:
-    """The model of one peer.
+    """Holds the local model and the outer state of one peer.
 
     Args:
-      learner: with the run's initial parameters, which are the outer ones of all peers.
+      learner: has the run's initial parameters, which become the outer parameters.
       folder: where large temporary vectors are spooled.
-      room_bytes: spare memory. An outer gradient that exceeds it is spooled too, at the cost of a write per round.
+      room_bytes: spare memory. A larger outer gradient is spooled, at one write per round.
     """
 
     def __init__(
@@ -85,19 +85,19 @@ class Holder:
         self.fragments = Fragments(learner.hosted.layout, names)
         self.outer = (method or method_named(spec.method))(spec, self.fragments, learner.flat)
         self.histories = [History() for _ in names]
-        """Written on the compute thread together with the state they name."""
+        """Updated on the compute thread together with the outer state."""
         self.step = 0
-        """Local steps of the run that are behind the own model: the core's, kept over its restarts."""
+        """The run's step, copied from the core so that it survives a restart of the core."""
         self.trained = [0] * len(names)
-        """Of these, by fragment, those that are in no average yet."""
-        self.unsure: dict[int, tuple[int, Tensor]] = {}
-        """What an earlier life may have handed in before it was killed, by fragment, and the version of that round."""
+        """By fragment: local steps that have not been averaged yet."""
+        self.maybe_submitted: dict[int, tuple[int, Tensor]] = {}
+        """By fragment: a round's version, and the outer gradient possibly submitted before a crash."""
         self._proposed: dict[int, tuple[Tensor, Tensor | None]] = {}
         """By fragment: the outer gradient of the current round, and what was sent for it."""
 
     @property
     def is_alone(self) -> bool:
-        """Nobody else's work is in the outer parameters: the own ones are the better model."""
+        """Whether the latest round had no other peer. The local parameters are then the better model."""
         return all(len(history.members) < 2 for history in self.histories)
 
     @property
@@ -126,21 +126,23 @@ class Holder:
         return True
 
     def weight(self, steps: float) -> float:
-        """Return what an outer gradient counts, in which the core takes so many steps to be."""
+        """Return the weight in the mean of an outer gradient of `steps` local steps."""
         return steps * (self.quota.weight if self.quota else 1.0)
 
     def used(self, members: Sequence[PeerID], said: Sequence[float]) -> list[float]:
-        """Return the weights with which these members' updates enter the mean."""
+        """Return the effective weights of the members' outer gradients, given the stated ones."""
         return list(said)
 
-    def difference(self, fragment: int) -> Tensor:
+    def outer_gradient(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""
         fits = self._room_bytes is None or 4 * self.fragments.size(fragment) <= self._room_bytes
-        return self.outer.difference(self.learner.flat, fragment, None if fits else self._folder)
+        return self.outer.outer_gradient(
+            self.learner.flat, fragment, None if fits else self._folder
+        )
 
     def propose(self, fragment: int, *, alone: bool = False) -> Tensor:
-        """Return this peer's contribution to a round; alone, nothing is compressed. Raises NonFiniteError."""
-        gradient = self.difference(fragment)
+        """Return the outer gradient as it is sent; uncompressed if alone. Raises NonFiniteError."""
+        gradient = self.outer_gradient(fragment)
         proposal = None if alone else self.outer.propose(fragment, gradient)
         self._proposed[fragment] = gradient, proposal
         return gradient if proposal is None else proposal
@@ -166,7 +168,7 @@ class Holder:
             # Steps during the round count in the next one (CO2, arXiv:2401.16265).
             is_free = type(outer) is Outer and mean is not gradient
             out = gradient if is_free else spool.empty(len(gradient), gradient.dtype, self._folder)
-            since = outer.difference_since(local, fragment, gradient, out=out)
+            since = outer.outer_gradient_since(local, fragment, gradient, out=out)
         if type(outer) is Outer:
             outer.step(fragment, mean, last=last, rates=rates)
         else:  # other methods may need the whole mean at once
@@ -185,7 +187,7 @@ class Holder:
         *,
         counted: Tensor | None = None,
     ) -> None:
-        """Take a member's outer state of a fragment. Raises NonFiniteError; then nothing has changed."""
+        """Replace a fragment's outer state by a member's. On NonFiniteError nothing has changed."""
         gradient, proposal = self._proposed.get(fragment, (None, None))
         sent = gradient if counted is proposal else counted
         self.outer.adopt(fragment, state, self.learner.flat, counted=sent)
@@ -195,11 +197,11 @@ class Holder:
         self.histories[fragment] = history
 
     def take_outer(self, fragment: int) -> None:
-        """Set a fragment of the own model to the outer parameters; the optimizer keeps its state."""
+        """Set a fragment of the local parameters to the outer ones, keeping the optimizer state."""
         self.outer.mix_into(self.learner.flat, fragment, kept=0.0)
 
     def roll_back(self) -> None:
-        """Go on from the outer parameters, with a new optimizer state."""
+        """Restart from the outer parameters, with a new optimizer state."""
         self._proposed.clear()
         for vector in self.outer.private().values():
             vector.zero_()
@@ -222,7 +224,7 @@ class Holder:
         return evaluation
 
     def best(self) -> tuple[int, Tensor]:
-        """Return a copy of the best parameters that there are (n,), and the step that they are at."""
+        """Return the step and a copy (n,) of the parameters that an export writes."""
         if self._own_is_best:
             return self.step, spool.clone(self.learner.flat, self._folder).float()
         return self.version, spool.clone(self.outer.parameters, self._folder)
@@ -252,7 +254,7 @@ class Holder:
         return self.whole(copy=False)
 
     def load(self, tensors: Mapping[str, Tensor], histories: Sequence[History]) -> None:
-        """Go on from a whole outer state; the own model begins there."""
+        """Load the whole outer state, and restart the local model from it."""
         layout = self.learner.hosted.layout
         for group, vector in self.outer.vectors().items():
             for name, view in layout.views(vector).items():
@@ -260,21 +262,21 @@ class Holder:
         self.histories = list(histories)
         self.roll_back()
 
-    def goes_on(self, schedule: Schedule, first_step: int, *, settled: bool) -> None:
-        """The own model was loaded: it has learned more since the newest average, or since the run began at `first_step`.
+    def resume_local(self, schedule: Schedule, first_step: int, *, settled: bool) -> None:
+        """Account for the steps in a loaded local model that have not been averaged yet.
 
         Args:
-          settled: none of that is in anybody's average.
+          settled: the peer left gracefully, so none of them can be in another peer's mean.
         """
         self.step = self.learner.trained
         since = [max(history.version, first_step) for history in self.histories]
         self.trained = [max(0, self.step - step) for step in since]
         if not settled:
             plan = self.histories[0].plan
-            self.unsure = {
+            self.maybe_submitted = {
                 index: (
                     plan.version if plan else schedule.next_due(index, step),
-                    self.difference(index),
+                    self.outer_gradient(index),
                 )
                 for index, step in enumerate(since)
             }
@@ -282,13 +284,13 @@ class Holder:
     # --- anywhere ---
 
     def note(self) -> dict[str, Any]:
-        """Return what else belongs to the whole outer state; for `recall`."""
+        """Return the checkpoint metadata that `recall` restores."""
         members = [b"".join(history.members) for history in self.histories]
         plan = self.histories[0].plan
         return {MEMBERS: members, **({PLAN: to_bytes(plan)} if plan else {})}
 
     def recall(self, note: Mapping[str, Any]) -> None:
-        """Take what `note` returned before the node was started anew; older ones have nothing of it."""
+        """Restore what `note` returned. Checkpoints of earlier releases may lack any key."""
         if PLAN in note:
             self.histories = [
                 replace(self.histories[0], plan=from_bytes_untrusted(Plan, note[PLAN]))
@@ -301,29 +303,32 @@ class Holder:
 
     @property
     def version(self) -> int:
-        """Of the whole outer state: the step after which a fragment was averaged last."""
+        """The latest step at which any fragment was averaged."""
         return max(history.version for history in self.histories)
 
     @property
     def base(self) -> bytes:
-        """Name the outer state that the own model goes on from."""
+        """The lineage hashes of the outer state from which the local model started."""
         return b"".join(history.lines[0] for history in self.histories)
 
     def kept(self) -> list[Fragment]:
-        """Return what the core must know of the fragments when it begins."""
+        """Return the fragments' initial state for the core."""
         found = []
         for index, history in enumerate(self.histories):
             fragment = Fragment(
                 history.version, history.lines, trained=self.trained[index], plan=history.plan
             )
-            if index in self.unsure:
-                fragment.handed_in, fragment.may_count = fragment.trained, self.unsure[index][0]
+            if index in self.maybe_submitted:
+                fragment.submitted, fragment.may_count = (
+                    fragment.trained,
+                    self.maybe_submitted[index][0],
+                )
             found.append(fragment)
         return found
 
 
 def history_untrusted(version: int, tensors: Mapping[str, Tensor]) -> History:
-    """Read what a fetched state is called. Raises RemoteProtocolError."""
+    """Read the history of a fetched outer state. Raises RemoteProtocolError."""
     lines = _unpacked(tensors[LINES])
     if not lines:
         raise RemoteProtocolError("a fetched outer state has no history")

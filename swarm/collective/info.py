@@ -1,4 +1,4 @@
-"""What is known of the mode `collective` without torch."""
+"""The description of the `collective` mode. Does not import torch."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from murmura.swarm.whole_model.own_note import own_note
 
 MODE: Final = "collective"
 OUTER: Final = "outer"
-"""The outer state, whole: on disk. Its fragments, `outer/0` and so on, are what members fetch."""
+"""The checkpoint part with the whole outer state. Members fetch its fragments, `outer/0` and so on."""
 OWN: Final = "own"
-"""The peer's own model, with what it has learned since the last average; on disk only."""
+"""The checkpoint part with the local model. It is never sent."""
 
 
 INFO: Final = ModeInfo(

@@ -39,7 +39,7 @@ class Fragments:
         return len(self._bounds)
 
     def size(self, fragment: int) -> int:
-        """Return how many numbers a fragment has."""
+        """Return the number of parameters in a fragment."""
         return sum(end - start for start, end in self._bounds[fragment])
 
     def gather(self, vector: Tensor, fragment: int) -> Tensor:
@@ -73,7 +73,7 @@ class Fragments:
 
 
 def _joined(bounds: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Make neighbours one."""
+    """Merge adjacent ranges."""
     joined: list[tuple[int, int]] = []
     for start, end in bounds:
         if joined and joined[-1][1] == start:

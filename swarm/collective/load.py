@@ -1,4 +1,4 @@
-"""What a step asks of peers that average now and then. No torch here."""
+"""Forecasts of a collective run's traffic and speed. Does not import torch."""
 
 from __future__ import annotations
 

@@ -108,28 +108,28 @@ class OuterMethod(ABC):
             self._statistics[piece.start : piece.end] = piece.name in names
 
     @torch.no_grad()
-    def difference(self, local: Tensor, fragment: int, folder: Path | None = None) -> Tensor:
-        """Return the outer gradient: how far a peer's own parameters (n,) have come, outer minus local, (size,).
+    def outer_gradient(self, local: Tensor, fragment: int, folder: Path | None = None) -> Tensor:
+        """Return the outer parameters minus the local ones (n,), for one fragment: (size,).
 
-        A large one is spooled in `folder`, if given. Raises NonFiniteError.
+        A large result is spooled in `folder`, if given. Raises NonFiniteError.
         """
-        difference = spool.empty(self.fragments.size(fragment), self.parameters.dtype, folder)
+        gradient = spool.empty(self.fragments.size(fragment), self.parameters.dtype, folder)
         for span in self.fragments.spans(fragment):
-            spool.release(self._difference(local, fragment, span, difference[span]))
-        return difference
+            spool.release(self._outer_gradient(local, fragment, span, gradient[span]))
+        return gradient
 
     @torch.no_grad()
-    def difference_since(
+    def outer_gradient_since(
         self, local: Tensor, fragment: int, earlier: Tensor, *, out: Tensor
     ) -> Tensor:
         """Return the outer gradient minus an earlier one, which `out` may be. Raises NonFiniteError."""
         for span in self.fragments.spans(fragment):
-            torch.sub(self._difference(local, fragment, span), earlier[span], out=out[span])
+            torch.sub(self._outer_gradient(local, fragment, span), earlier[span], out=out[span])
             spool.release(earlier[span])
             spool.release(out[span])
         return out
 
-    def _difference(
+    def _outer_gradient(
         self, local: Tensor, fragment: int, span: slice, out: Tensor | None = None
     ) -> Tensor:
         read = self.fragments.read
@@ -144,7 +144,7 @@ class OuterMethod(ABC):
     def mix_into(
         self, local: Tensor, fragment: int, *, kept: float, since: Tensor | None = None
     ) -> None:
-        """Set a fragment of a peer's own parameters (n,) to `kept` of themselves and the rest of the outer ones.
+        """Set a fragment of the local parameters (n,) to `kept * local + (1 - kept) * outer`.
 
         Args:
           since: (size,), subtracted from the result.
@@ -168,13 +168,15 @@ class OuterMethod(ABC):
         *,
         counted: Tensor | None = None,
     ) -> None:
-        """Take a member's outer state of a fragment for ours. What this peer has learned since its last average stays: its own
-        parameters (n,) move by as much as the outer ones.
+        """Replace a fragment's outer state by a member's.
+
+        The local parameters (n,) move by as much as the outer ones, which preserves the outer gradient.
 
         Args:
-          counted: an outer gradient of ours (size,) that the state has in it already, so that it must not be in our next one.
+          counted: an outer gradient of ours (size,) that the state already includes. It is removed from
+            the next one.
         Raises:
-          NonFiniteError: the outcome is not finite, and nothing has changed.
+          NonFiniteError: the result is not finite, and nothing has changed.
         """
         read, vectors = self.fragments.read, self.vectors()
 

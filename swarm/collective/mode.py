@@ -1,4 +1,4 @@
-"""A collective run as a mode: finds the data, the members and the state to begin with, and says how it goes."""
+"""The `collective` mode: opens the data and the model, runs the peer, checkpoints and reports status."""
 
 from __future__ import annotations
 
@@ -62,14 +62,14 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     name = MODE
     TENSORS_MAX = 2
     FORGET_S = 30.0
-    """A look that finds nobody may have met a slow directory. Who takes itself for alone goes on by itself, on a line of its own."""
+    """An empty DHT lookup may just be slow, and a peer that believes it is alone forks the run."""
 
     def __init__(self, context: RunContext) -> None:
         super().__init__(context)
         self._spec = context.run.settings(CollectiveSpec)
         self._steps_trained = 0
         self._own: OwnModel | None = None
-        """What this peer has learned since the last average, for its next life; None where nobody could use it."""
+        """Checkpoints of the local model, with its steps since the last round. None if unusable."""
 
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
         """All peers begin with the same parameters."""
@@ -101,7 +101,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         return holder
 
     async def _resume_own(self, holder: Holder, resources: Resources) -> None:
-        """Go on with what was learned since the average that is behind the outer state."""
+        """Load the local model that belongs to the loaded outer state, if there is one."""
         context, training = self._context, self._run.training
         self._own = OwnModel(
             context.keeper,
@@ -114,7 +114,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             schedule = Schedule(len(holder.fragments), self._spec.local_steps, training.steps)
             settled = self._own.loaded.settled
             await resources.compute.run_own(
-                functools.partial(holder.goes_on, schedule, self._run.first_step, settled=settled)
+                functools.partial(
+                    holder.resume_local, schedule, self._run.first_step, settled=settled
+                )
             )
             self._kept = True
         self._own.new_epoch()
@@ -179,7 +181,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         )
 
     def _steps_min(self, version: int) -> float:
-        """Return what everybody has trained who joins an average of this version; to the last ones some come with nothing."""
+        """Return the fewest local steps with which a peer may join this round; none for a final round."""
         is_last = version >= self._run.training.steps
         return 0.0 if is_last else self._spec.early_share * self._spec.local_steps
 
@@ -191,7 +193,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         return isinstance(self._model, VerifiedHolder) and self._model.is_judge(peer)
 
     def _bandwidth(self) -> float:
-        """Return what we say of our line: half of the others' where all that comes to us goes through them."""
+        """Return the bandwidth that this peer states, which is lower if it is relayed."""
         relayed = self._context.is_relayed(self._context.me)
         return DIRECT_BYTES_PER_S / (RELAYED_FACTOR if relayed else 1.0)
 
@@ -216,14 +218,14 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         await self._averaged(resources, last=True)
 
     def _stopped(self) -> None:
-        """The last average is done of a peer that stops before the run does: a script's, see `swarm.collective.script`."""
+        """Called after the last round of a script that stops early; see `swarm.collective.script`."""
 
     @property
     def _is_over(self) -> bool:
         return (self._step or 0) >= self._run.training.steps
 
     async def _resume(self, holder: Holder, resources: Resources) -> bool:
-        """Go on from the newest checkpoint that can be used; return whether there is one."""
+        """Load the newest usable checkpoint, and return whether there was one."""
         keeper = self._context.keeper
         found = await keeper.scan(self._run.training.steps + LAST_ROUNDS_MAX)
         _, own = await resources.compute.run_own(holder.live)
@@ -238,7 +240,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             await resources.compute.run_own(holder.load, tensors, histories)
             holder.recall(unpack_untrusted(manifest.note_bytes))
             holder.step = min(holder.version, self._run.training.steps)
-            log.info("goes on from its checkpoint: step=%d", holder.step)
+            log.info("resuming from a checkpoint: step=%d", holder.step)
             return True
         return False
 
@@ -249,7 +251,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         note = encode_message(PeerStatus(holder.step, fragments)) | holder.note()
         return PartFacts(data_position=holder.step, note=bytes(msgpack.packb(note)))
 
-    # --- how it goes ---
+    # --- status ---
 
     def _trained(self, trained: TrainedBatch) -> None:
         self._steps_trained += trained.finite
@@ -275,7 +277,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
 
     def _missed(self) -> Iterator[str]:
-        """Say it when nothing has been averaged for some rounds."""
+        """Yield a problem if several rounds in a row were missed."""
         missed = self._peer.core.missed_in_row if self._peer is not None else 0
         if missed > _MISSED_MAX:
             yield f"the last {missed} rounds were missed"
@@ -289,7 +291,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         if core.starting:
             return "a member's outer parameters"
         if core.waits_for_peers:
-            return f"{core.waits_for_peers} more peers to begin with"
+            return f"{core.waits_for_peers} more peers before starting"
         return "the mean of a round" if core.waiting_for_mean else None
 
     def detail(self) -> dict[str, Any]:
@@ -344,7 +346,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return ()
         if self._peer is not None and self._peer.divergence.halted:
             return ()  # it has been rolled back to the outer parameters
-        # Whoever has left in good order has nothing in a round.
+        # After a graceful exit, no outer gradient is in flight.
         note = OwnNote(base=holder.base, alone=holder.is_alone, settled=self._left.is_set())
 
         def matches(stored: bytes) -> bool:
@@ -372,12 +374,12 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         )
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Write the outer parameters: what all peers have learned together. Of a peer that is alone, its own."""
+        """Write the outer parameters, or the local ones if this peer trains alone."""
         if options.get("best"):
             return await self._write_best(path, options)
         peer, holder = self._peer, self._model
         if peer is None or holder is None or not peer.core.ready:
-            raise ExportRefusedError("this node has not begun to train yet")
+            raise ExportRefusedError("this node has not started training yet")
 
         step, parameters = await peer.on_model(holder.best)
         tensors = SpooledTensors(holder.learner.hosted.layout.views(parameters))
@@ -405,7 +407,7 @@ def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:
 
 
 def histories_of(note: bytes, fragments: int) -> list[History] | None:
-    """Read what a checkpoint says of its fragments' histories; None where it says nothing of so many."""
+    """Read the fragments' histories from a checkpoint's note. None if they do not fit the run."""
     try:
         plain = unpack_untrusted(note)
         if isinstance(plain, dict):  # the rest is for `Holder.recall`

@@ -1,4 +1,4 @@
-"""A peer with its own data. Batch sizes differ, so it reports its samples with each update."""
+"""A peer with its own data. Batch sizes differ, so it reports its samples with each outer gradient."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class OwnDataPeer(CollectivePeer):
     """With the newest mean of fragment 0. The ledger caps these at a full batch per step."""
 
     async def _begin_round(self, wanted: BeginRound) -> None:
-        quota, steps = self._holder.quota, self.core.fragments[wanted.fragment].handed_in
+        quota, steps = self._holder.quota, self.core.fragments[wanted.fragment].submitted
         assert quota is not None
         report = Report(samples=len(quota.positions(self.core.step - steps, steps)))
         await super()._begin_round(replace(wanted, note=to_bytes(report)))

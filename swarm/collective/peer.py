@@ -1,8 +1,8 @@
-"""One peer of a collective run on the wire: feeds the core, and does what it decides. Nothing here decides.
+"""The shell of a collective peer: it feeds events to the core and executes the core's effects.
 
-Collective --effects--> compute thread (steps, outer gradients, means applied)
-           --effects--> the averager, one round for each fragment that is due
-           --effects--> members (where they are, their outer states)
+Collective --effects--> compute thread (inner steps, outer gradients, outer steps)
+           --effects--> the averager (one all-reduce for each fragment that is due)
+           --effects--> members (their status and outer state)
 """
 
 from __future__ import annotations
@@ -104,15 +104,15 @@ _COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE)
 
 @dataclass(slots=True, kw_only=True)
 class CollectiveHooks(Hooks):
-    """What the mode around a peer wants to hear of besides."""
+    """Callbacks to the mode that runs the peer."""
 
     trained: Callable[[TrainedBatch], None]
     stepped: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
-    """A local step is done, and the next one has not begun. May wait, for the compute thread only."""
+    """Called between local steps. May wait, but only for the compute thread."""
     averaged: Callable[[], Awaitable[None]]
-    """The outer state has changed. Likewise."""
+    """Called when the outer state has changed. May wait, but only for the compute thread."""
     finished: Callable[[], Awaitable[None]]
-    """All is trained and averaged: the outer state is the run's outcome. May wait."""
+    """Called when the outer state is the run's final model. May wait."""
     stopped: Callable[[], None] = lambda: None
 
 
@@ -120,7 +120,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     """The shell of `protocols.collective.collective`.
 
     Args:
-      kept: go on from what the holder has, instead of the initial parameters.
+      kept: resume from the holder's state, instead of the initial parameters.
     """
 
     SERVICE = COLLECTIVE_SERVICE
@@ -164,16 +164,16 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         )
         self.divergence = self.core.divergence
         self._means: dict[int, Vector] = {}
-        """By fragment: here, and not applied yet."""
+        """By fragment: means that have arrived and are not applied yet."""
         self._groups: dict[int, tuple[bytes, ...]] = {}
-        """Of these means."""
+        """The members whose outer gradients are in those means."""
         self._weights: dict[PeerID, float] = {}
         """In the newest mean of fragment 0. Every fragment covers the same steps."""
-        self._handed_in = {index: vector for index, (_, vector) in holder.unsure.items()}
-        """By fragment: our outer gradient in the round that it is in, or was in last if that was missed."""
-        holder.unsure = {}
+        self._submitted = {index: vector for index, (_, vector) in holder.maybe_submitted.items()}
+        """By fragment: our proposal in the current round, or in the last one if it was missed."""
+        holder.maybe_submitted = {}
         self._rounds: dict[tuple[int, int], trio.CancelScope] = {}
-        """On their way, by fragment and version."""
+        """Rounds in flight, by fragment and version."""
         self._fetched: dict[int, tuple[dict[str, Tensor], History]] = {}
         self._outer_lock = trio.Lock()
         """Held while the outer state changes or is copied. Local steps do not need it."""
@@ -232,7 +232,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return {**self._averager.wire(), **own}
 
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None:
-        """These are in the run, by the directory."""
+        """Update the run's members, as listed in the DHT."""
         self._found, suspended = peers, self._suspended
         if self.screening:
             self.screening.trust.found(peers)
@@ -245,7 +245,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return self.screening.suspended if self.screening else frozenset()
 
     def stop(self) -> None:
-        """Have no further step trained, and be in a last average; `hooks.stopped` is called then."""
+        """Stop training and join one last round. `hooks.stopped` is called afterwards."""
         self._driver.feed(StopWanted(trio.current_time()))
 
     @property
@@ -255,7 +255,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     @property
     def bytes_exchanged(self) -> int:
-        """By calls of ours, in both directions: of averaging, and of finding out where others are."""
+        """Bytes sent and received in this peer's own calls for averaging, status and votes."""
         services = self._caller.statistics().services
         counted = [services[name] for name in _COUNTED if name in services]
         return sum(traffic.bytes_sent + traffic.bytes_received for traffic in counted)
@@ -305,7 +305,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _train(self, wanted: TrainStep) -> None:
         trained, evaluation = await self._run_batch(
-            functools.partial(self._train_and_look, wanted.step)
+            functools.partial(self._train_and_evaluate, wanted.step)
         )
         self._hooks.trained(trained)
         if trained.finite:
@@ -314,12 +314,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._hooks.evaluated(evaluation)
         self._driver.feed(Trained(trio.current_time(), trained.finite))
 
-    def _train_and_look(self, step: int) -> tuple[TrainedBatch, Evaluation | None]:
+    def _train_and_evaluate(self, step: int) -> tuple[TrainedBatch, Evaluation | None]:
         """On the compute thread."""
         started_s = time.perf_counter()
         trained = self._holder.train(step)
         self._holder.training_seconds += time.perf_counter() - started_s
-        return trained, self._holder.evaluate(self._retain) if self._is_look_due() else None
+        return trained, self._holder.evaluate(self._retain) if self._is_evaluation_due() else None
 
     def _retain(self, version: int, loss: float, parameters: Tensor) -> None:
         # The version is 0 until the first round, and passes the end if the last round is retried.
@@ -327,7 +327,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         step = min(max(version, run.first_step), run.training.steps)
         self._hooks.retain(Validation(step, loss), parameters)
 
-    def _is_look_due(self) -> bool:
+    def _is_evaluation_due(self) -> bool:
         """Tell whether a multiple of `evaluate_every` has been reached, or jumped over."""
         every, step = self._evaluate_every, self._holder.learner.trained
         due = bool(every) and step // every > self._evaluated_at // every
@@ -359,7 +359,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         if alone:
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
-        self._handed_in[fragment] = vector
+        self._submitted[fragment] = vector
         result = await self._averaged(wanted, vector)
         if isinstance(result, RoundMissed):
             self._driver.feed(result)
@@ -372,7 +372,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         """Average with others, unless the round fails, is cancelled or has its mean rejected."""
         place = wanted.fragment, wanted.version
         average = functools.partial(self._average, wanted, vector)
-        samples = self.core.fragments[wanted.fragment].handed_in * self._context.run.training.batch
+        samples = self.core.fragments[wanted.fragment].submitted * self._context.run.training.batch
         try:
             if self.screening is None:
                 return await average()
@@ -428,7 +428,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _apply(self, wanted: ApplyMean) -> None:
         fragment = wanted.fragment
         history = History(wanted.version, wanted.lines, self._groups.pop(fragment), wanted.plan)
-        self._handed_in.pop(fragment, None)
+        self._submitted.pop(fragment, None)
         mean = self._means.pop(fragment)
         finite = True
         try:
@@ -444,7 +444,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 )
             )
         except NonFiniteError:
-            log.warning("a mean is of no use: the outer step would not be finite")
+            log.warning("mean discarded: the outer step would not be finite")
             finite = False
         del mean  # the next step need not share the memory with it
         if finite and self.replay and fragment in self._past:
@@ -479,11 +479,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _adopt(self, fragment: int, counted: bool) -> None:
         state, history = self._fetched.pop(fragment)
-        handed_in = self._handed_in.pop(fragment, None) if counted else None
+        submitted = self._submitted.pop(fragment, None) if counted else None
         finite = True
         try:
             await self._change_outer(
-                functools.partial(self._holder.adopt, fragment, state, history, counted=handed_in)
+                functools.partial(self._holder.adopt, fragment, state, history, counted=submitted)
             )
             if self.screening and self.screening.trust.is_distrusted:  # nobody will take our work
                 await self._compute.run_own(self._holder.take_outer, fragment)
@@ -506,13 +506,13 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                     Answer() if incoming.peer in self._suspended else self._heard(incoming, message)
                 )
             case _:
-                raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing")
+                raise RemoteProtocolError(f"a {type(message).__name__} is not a request")
 
     async def _ask_status(self, peer: PeerID) -> None:
         try:
             status = await self._ask(peer, StatusWanted(), PeerStatus, deadline_s=_STATUS_S)
         except CALL_FAILURES as error:
-            log.info("no standing: peer=%s reason=%s", peer, error)
+            log.info("status request failed: peer=%s reason=%s", peer, error)
             self._driver.feed(StatusFailed(trio.current_time(), peer))
             return
         self._driver.feed(StatusAnswered(trio.current_time(), peer, status))
@@ -559,7 +559,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             tensors, history = await self._download(wanted)
             with self._caller.guard.blaming(peer):
                 if history.version > self._context.run.training.steps + LAST_ROUNDS_MAX:
-                    raise RemoteProtocolError("an outer state of a step that the run has not")
+                    raise RemoteProtocolError("an outer state from beyond the end of the run")
                 if history.plan:
                     check_plan_untrusted(
                         budget_of(self._context.run), history.plan, history.version

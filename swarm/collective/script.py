@@ -1,4 +1,4 @@
-"""Outer steps for a model that somebody's own script trains, see `swarm.learner.script`."""
+"""The collective mode for a model that a user's script trains; see `swarm.learner.script`."""
 
 from __future__ import annotations
 
@@ -106,6 +106,6 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
 
 
 def _line_of(holder: Holder, fragment: int) -> bytes:
-    """Name what a script begins with: scripts draw their initial parameters by themselves, so that two differ."""
+    """Hash a script's initial parameters, because each script initializes its own."""
     initial = holder.fragments.read(holder.outer.parameters, fragment)
     return hashlib.blake2b(bytes_of(initial), digest_size=16).digest()

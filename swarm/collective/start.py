@@ -1,4 +1,4 @@
-"""A collective run that goes on from the outer state of another one: whether the file fits."""
+"""Checks that a checkpoint of another run fits a collective run that starts from it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The model of a peer in a verified run: what it hands in can be computed by anybody who has had the same outer state.
+"""The holder of a verified run: any peer with the same outer state can recompute its outer gradient.
 
-Between two averages it is a function of that state, of who the peer is, and of how many steps it has done. So each begins at the
-outer parameters with a new optimizer, and its samples are drawn from public seeds.
+The outer gradient depends only on that state, the peer's ID and the number of local steps. Each round
+therefore starts with a new inner optimizer, and samples its batches from public seeds.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""A whole model on one peer, with its share of the data and an optimizer: what modes without stages train."""
+"""Local training of a whole model: its data, batches, inner optimizer and evaluation."""

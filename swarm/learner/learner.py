@@ -1,4 +1,4 @@
-"""One peer's whole model in training. Used from one thread, the compute thread; knows nothing of other peers."""
+"""The inner loop: one peer's model, optimizer and batches. Used only on the compute thread."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ _LATE_WARMUP_STEPS: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class TrainedBatch:
-    """What one batch did."""
+    """The result of one inner step."""
 
     loss: float
     """Mean over its samples, before the step."""
     finite: bool
-    """Whether the loss and the gradient were; the model was left alone otherwise."""
+    """Whether the loss and the gradient were finite. If not, the model is unchanged."""
     gradient_s: float = field(default=0.0, compare=False)
     """The time of its forward and backward passes; 0 if unknown."""
     samples: int | None = None
@@ -47,7 +47,7 @@ class Learner:
     """A model, its optimizer and schedule, and the batches it learns from.
 
     Args:
-      seed: of the initial weights: the run's where all start alike, the peer's own where they are to start independently.
+      seed: of the initial weights: the run's if all peers start alike, otherwise the peer's own.
       room_bytes: host memory for activations, if known. A GPU's is measured.
     """
 
@@ -79,16 +79,16 @@ class Learner:
 
     @property
     def flat(self) -> Tensor:
-        """All parameters as one vector (n,), the very memory."""
+        """All trained parameters as one vector (n,), sharing the model's memory."""
         return self.hosted.flat
 
     def named_parameters(self) -> list[tuple[str, torch.nn.Parameter]]:
-        """Return what is trained of the module in its own order, with the names."""
+        """Return the trained parameters with their names, in the module's order."""
         named = self.hosted.module.named_parameters()
         return [(name, parameter) for name, parameter in named if parameter.requires_grad]
 
     def train_batch(self) -> TrainedBatch:
-        """Learn from the next batch."""
+        """Take one inner step on the next batch."""
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
         if self.quota is None:
             trained = self._train(self.batches(self.trained), rate)
@@ -179,10 +179,10 @@ class Learner:
             self.hosted.module.train()
 
     def evaluate(self, *, writes: bool = False) -> Evaluation:
-        """Look at held-out samples.
+        """Compute the validation loss.
 
         Args:
-          writes: a model of text also writes a few words, if it has not just done so.
+          writes: a language model also generates a sample, unless it has done so recently.
         """
         module = self.hosted.module
         with precision(self.hosted.device):
@@ -230,6 +230,6 @@ class Learner:
         return self.trained, self.hosted.snapshot()
 
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
-        """Go on from a snapshot."""
+        """Resume from a snapshot."""
         self.hosted.load(tensors)
         self.trained = trained

@@ -1,4 +1,4 @@
-"""How fast this machine trains a whole model: what `murmura bench` shows of a gossip run. Loads torch."""
+"""Measures this machine's training throughput on a whole model, for `murmura bench`. Imports torch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a peer's own training goes lately, for people."""
+"""A peer's recent training loss and throughput, for its status."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A few words that a model writes while it is trained: people see in them what it has learned."""
+"""Short text samples that a model generates during training."""
 
 from __future__ import annotations
 

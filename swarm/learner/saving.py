@@ -1,4 +1,4 @@
-"""A whole model that was trained, as people keep it: one file, or a folder where its kind has one."""
+"""Exports a trained model as one file, or as a directory if its kind needs one."""
 
 from __future__ import annotations
 

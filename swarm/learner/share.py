@@ -1,4 +1,4 @@
-"""The share of a run's data that one peer trains on: a partition, claimed in the directory."""
+"""The data partition that one peer trains on, which it claims in the DHT."""
 
 from __future__ import annotations
 

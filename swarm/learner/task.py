@@ -1,4 +1,4 @@
-"""What a whole model is trained to do: the run's data and model brought together, whatever their kinds.
+"""The learning task: a run's data, model and loss behind one interface.
 
 | data | model | loss | accuracy |
 |---|---|---|---|
@@ -59,7 +59,7 @@ log = logging.getLogger(__name__)
 _EVALUATED_AT_ONCE: Final = 1024
 _COUNTER: Final = struct.Struct("<QQ")
 _LOGITS_MAX: Final = 1 << 25
-"""Numbers that a model with a large vocabulary returns at once; with their gradients they take 16 bytes each."""
+"""Logits that a model with a large vocabulary returns at once; with their gradients they take 16 bytes each."""
 
 Splitter: TypeAlias = Callable[[Batch], Iterator[Batch]]
 """Divides a batch into microbatches."""
@@ -114,11 +114,11 @@ class Task(Protocol):
         ...
 
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
-        """Look at held-out samples."""
+        """Compute the validation loss."""
         ...
 
     def write(self, module: nn.Module) -> Sample | None:
-        """Let the model write a few words; None where it cannot, or not by itself."""
+        """Generate a short sample; None if the model cannot."""
         ...
 
 

@@ -51,8 +51,8 @@ def hands_in(attack: Callable[[], Attack], *, after: int = 0) -> Kind:
             self._attack = attack()
             super().__init__(*args)
 
-        def difference(self, fragment: int) -> Tensor:
-            true = super().difference(fragment)
+        def outer_gradient(self, fragment: int) -> Tensor:
+            true = super().outer_gradient(fragment)
             if self.histories[0].version < after * SPEC.local_steps:
                 return true
             return self._attack([true], [self._work_of(peer) for peer in HONEST])[0]
@@ -224,8 +224,8 @@ class _Secretive(Verifier):
 class _OtherRounding(VerifiedHolder):
     """Its updates are right, but nobody can reproduce their bytes."""
 
-    def difference(self, fragment: int) -> Tensor:
-        return super().difference(fragment) * (1 + 1e-6)
+    def outer_gradient(self, fragment: int) -> Tensor:
+        return super().outer_gradient(fragment) * (1 + 1e-6)
 
 
 HIDES_A_FALSE_SUM: Final = Kind(averager=_FalseSum, verifier=_Secretive)

@@ -49,13 +49,13 @@ def test_a_liar_is_banned_by_everybody_and_the_others_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     liars: set[PeerID] = set()
-    honest_difference = VerifiedHolder.difference
+    honest = VerifiedHolder.outer_gradient
 
-    def difference(self: VerifiedHolder, fragment: int) -> Tensor:
-        true = honest_difference(self, fragment)
+    def outer_gradient(self: VerifiedHolder, fragment: int) -> Tensor:
+        true = honest(self, fragment)
         return -true if self._me in liars else true
 
-    monkeypatch.setattr(VerifiedHolder, "difference", difference)
+    monkeypatch.setattr(VerifiedHolder, "outer_gradient", outer_gradient)
 
     async def script(world: World) -> None:
         first = await world.node(run=world.run_file(RUN))
@@ -87,12 +87,12 @@ def test_a_member_that_cheats_only_in_the_last_round_is_banned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     liars: set[PeerID] = set()
-    honest_difference = VerifiedHolder.difference
+    honest = VerifiedHolder.outer_gradient
 
-    def difference(self: VerifiedHolder, fragment: int) -> Tensor:
-        return honest_difference(self, fragment) * (-1 if self._me in liars else 1)
+    def outer_gradient(self: VerifiedHolder, fragment: int) -> Tensor:
+        return honest(self, fragment) * (-1 if self._me in liars else 1)
 
-    monkeypatch.setattr(VerifiedHolder, "difference", difference)
+    monkeypatch.setattr(VerifiedHolder, "outer_gradient", outer_gradient)
     monkeypatch.setattr(audit, "draw_pairs", lambda *args, **named: {})  # no lucky draw
     one_round = RUN.replace("100000", "4").replace("= 0.2", "= 30.0").replace("= 2.0", "= 30.0")
 

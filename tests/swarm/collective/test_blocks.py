@@ -61,7 +61,7 @@ def test_a_bad_value_in_any_block_changes_nothing(index, monkeypatch):
 def test_at_most_the_outer_gradient_is_allocated(room_bytes, count, tmp_path, monkeypatch):
     treat_as_large(monkeypatch)
     holder = Holder(born().learner, ADAPTIVE, folder=tmp_path, room_bytes=room_bytes)
-    mean, state, whole = holder.difference(0), holder.state(0)[1], holder.whole()[1]
+    mean, state, whole = holder.outer_gradient(0), holder.state(0)[1], holder.whole()[1]
     with Allocations(above=len(mean) // 2) as allocations:
         holder.propose(0)
         holder.apply(0, mean, History(1), overlapped=True, last=False)

@@ -24,7 +24,7 @@ def again(before: Holder, *, settled: bool) -> Holder:
     holder = born()
     trained, tensors = before.learner.snapshot()
     holder.learner.load(tensors, trained=trained)
-    holder.goes_on(SCHEDULE, 0, settled=settled)
+    holder.resume_local(SCHEDULE, 0, settled=settled)
     return holder
 
 
@@ -43,11 +43,11 @@ def test_what_others_may_have_averaged_is_not_handed_in_twice(others_had_it: boo
     members = born()
     members.outer.parameters += 1.0  # what they have averaged meanwhile
     _, state = members.state(0)
-    counted = holder.unsure[0][1] if others_had_it else None
+    counted = holder.maybe_submitted[0][1] if others_had_it else None
     holder.adopt(0, state, members.histories[0], counted=counted)
-    left = holder.difference(0)
+    left = holder.outer_gradient(0)
     assert torch.allclose(
-        left, torch.zeros(()) if others_had_it else before.difference(0), atol=1e-6
+        left, torch.zeros(()) if others_had_it else before.outer_gradient(0), atol=1e-6
     )
 
 
@@ -55,5 +55,5 @@ def test_who_left_in_good_order_hands_in_all_of_it() -> None:
     before = born()
     before.train(0)
     (fragment, *_) = again(before, settled=True).kept()
-    assert (fragment.trained, fragment.handed_in, fragment.may_count) == (1, 0, 0)
+    assert (fragment.trained, fragment.submitted, fragment.may_count) == (1, 0, 0)
     assert not fragment.has_counted(1000, has_ours=True)

@@ -66,19 +66,19 @@ def test_only_rounds_that_count_are_settled():
 @pytest.mark.parametrize("counted", [True, False])
 def test_work_in_a_missed_round_counts_once(counted):
     holder, donor = trained(), trained()
-    gradient, proposal = holder.difference(0), holder.propose(0)
+    gradient, proposal = holder.outer_gradient(0), holder.propose(0)
     apply(donor, proposal)
     holder.adopt(0, donor.state(0)[1], donor.histories[0], counted=proposal if counted else None)
     assert holder.outer.settled == counted
-    torch.testing.assert_close(holder.difference(0), gradient * (not counted))
+    torch.testing.assert_close(holder.outer_gradient(0), gradient * (not counted))
 
 
 @pytest.mark.parametrize("method", [Outer, Signs])
 def test_steps_during_a_round_are_kept_for_the_next(method):
     holder = trained(method)
-    gradient, proposal = holder.difference(0), holder.propose(0)
+    gradient, proposal = holder.outer_gradient(0), holder.propose(0)
     holder.train(1)
-    during = holder.difference(0) - gradient
+    during = holder.outer_gradient(0) - gradient
     apply(holder, proposal / 2)
     assert during.any()
-    torch.testing.assert_close(holder.difference(0), during)
+    torch.testing.assert_close(holder.outer_gradient(0), during)

@@ -46,7 +46,7 @@ def test_rate_1_without_momentum_overlap_and_mixing_is_plain_averaging(count: in
     locals_ = [vector(1), vector(2), vector(3)]
     expected = torch.stack(locals_).mean(0)
     for fragment in range(count):
-        differences = [outer.difference(local, fragment) for local in locals_]
+        differences = [outer.outer_gradient(local, fragment) for local in locals_]
         outer.step(fragment, torch.stack(differences).mean(0))
         for local in locals_:
             outer.mix_into(local, fragment, kept=spec.kept_share(overlapped=False))
@@ -60,8 +60,8 @@ def test_two_replicas_with_the_same_data_are_one() -> None:
     alone, one, other = (Outer(spec, fragments_of(3), vector(0)) for _ in range(3))
     local, duplicate, third = vector(1), vector(1), vector(1)
     for fragment in range(3):
-        own = alone.difference(local, fragment)
-        mean = (one.difference(duplicate, fragment) + other.difference(third, fragment)) / 2
+        own = alone.outer_gradient(local, fragment)
+        mean = (one.outer_gradient(duplicate, fragment) + other.outer_gradient(third, fragment)) / 2
         for outer, model, gradient in (
             (alone, local, own),
             (one, duplicate, mean),
@@ -89,7 +89,7 @@ def test_the_last_step_is_the_mean_of_the_peers_parameters() -> None:
     outer = Outer(CollectiveSpec(), fragments_of(1), vector(0))
     outer.step(0, vector(4))
     locals_ = [vector(1), vector(2)]
-    mean = torch.stack([outer.difference(local, 0) for local in locals_]).mean(0)
+    mean = torch.stack([outer.outer_gradient(local, 0) for local in locals_]).mean(0)
     outer.step(0, mean, last=True)
     torch.testing.assert_close(outer.parameters, torch.stack(locals_).mean(0))
 
@@ -106,22 +106,22 @@ def test_what_a_peer_has_learned_stays_when_it_adopts_the_outer_state_of_others(
     ahead = Outer(CollectiveSpec(), fragments_of(1), vector(0))
     ahead.step(0, vector(5))
     local = vector(1)
-    before = behind.difference(local, 0)
+    before = behind.outer_gradient(local, 0)
     behind.adopt(0, ahead.state(0), local)
     assert torch.equal(behind.parameters, ahead.parameters)
     assert torch.equal(behind.momentum, ahead.momentum)
-    torch.testing.assert_close(behind.difference(local, 0), before)
+    torch.testing.assert_close(behind.outer_gradient(local, 0), before)
 
 
 def test_what_counts_in_the_state_of_others_is_not_in_the_next_outer_gradient() -> None:
     behind = Outer(CollectiveSpec(), fragments_of(1), vector(0))
     ahead = Outer(CollectiveSpec(), fragments_of(1), vector(0))
     local = vector(1)
-    handed_in = behind.difference(local, 0)
+    submitted = behind.outer_gradient(local, 0)
     local += 0.25  # trained on
-    ahead.step(0, handed_in)
-    behind.adopt(0, ahead.state(0), local, counted=handed_in)
-    torch.testing.assert_close(behind.difference(local, 0), torch.full_like(handed_in, -0.25))
+    ahead.step(0, submitted)
+    behind.adopt(0, ahead.state(0), local, counted=submitted)
+    torch.testing.assert_close(behind.outer_gradient(local, 0), torch.full_like(submitted, -0.25))
 
 
 @pytest.mark.parametrize("bad", [math.nan, math.inf, 3e38])
@@ -140,4 +140,4 @@ def test_a_model_that_is_not_finite_has_no_outer_gradient() -> None:
     local = vector(1)
     local[2] = math.nan
     with pytest.raises(NonFiniteError):
-        outer.difference(local, 0)
+        outer.outer_gradient(local, 0)

@@ -80,6 +80,6 @@ def test_whoever_recomputes_has_the_same_bytes(tmp_path: Path) -> None:
         replayed.train()
     outcome = replayed.outcome()
     assert outcome is not None
-    assert torch.equal(outcome, worker.difference(0))
-    assert not torch.equal(outcome, validator.difference(0)), "each has samples of its own"
+    assert torch.equal(outcome, worker.outer_gradient(0))
+    assert not torch.equal(outcome, validator.outer_gradient(0)), "each has samples of its own"
     assert validator.begin_again(b"another line", one) is None

@@ -43,12 +43,12 @@ HABITS: Final[dict[str, Callable[[Tensor], Tensor]]] = {
 
 def lie(habit: str) -> None:
     """Have this process hand in what the habit makes of the truth."""
-    honest = VerifiedHolder.difference
+    honest = VerifiedHolder.outer_gradient
 
-    def difference(self: VerifiedHolder, fragment: int) -> Tensor:
+    def outer_gradient(self: VerifiedHolder, fragment: int) -> Tensor:
         return HABITS[habit](honest(self, fragment))
 
-    VerifiedHolder.difference = difference  # type: ignore[assignment, method-assign]
+    VerifiedHolder.outer_gradient = outer_gradient  # type: ignore[assignment, method-assign]
 
 
 if __name__ == "__main__":
