@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 from murmura.protocols.averaging.messages import Begin, Promise, Result
 
@@ -24,7 +25,9 @@ def what_to_begin(
       promises: by member; a quorum of them at least.
       troubles: (who misses something, from whom).
     """
-    result = _to_take_over(promises, unheard=members - len(promises), quorum=quorum)
+    troubles, unheard = set(troubles), members - len(promises)
+    promises = _without_undeliverable(promises, troubles, unheard=unheard, quorum=quorum)
+    result = _to_take_over(promises, unheard=unheard, quorum=quorum)
     if isinstance(result, str):
         return result
     group = fit(promises, troubles, draw=round_id)
@@ -34,6 +37,28 @@ def what_to_begin(
     if len(group) < quorum:
         return "too few members are left"
     return Begin(round_id, attempt, group)
+
+
+def _without_undeliverable(
+    promises: Mapping[int, Promise],
+    troubles: Iterable[tuple[int, int]],
+    *,
+    unheard: int,
+    quorum: int,
+) -> dict[int, Promise]:
+    """Disregard the result of a member that a majority accuses, if too few hold it for it to count.
+
+    Otherwise a member that sends malformed values, and claims to hold the mean, would have every
+    attempt try to fetch that mean from it.
+    """
+    accusers = Counter(accused for _, accused in troubles)
+    holders = Counter(promise.result for promise in promises.values())
+    return {
+        member: replace(promise, accepted=0, result=None)
+        if accusers[member] >= quorum > holders[promise.result] + unheard
+        else promise
+        for member, promise in promises.items()
+    }
 
 
 def _to_take_over(
