@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from murmura.protocols.run.optimizer import ScheduleSpec
 
 
-def learning_rate(spec: ScheduleSpec, *, step: float, steps: int) -> float:
+def exact_cos(angle: float) -> float:
+    """Return the cosine on [0, pi], with the same bits on every machine, unlike `math.cos`."""
+    value = 1.0
+    for order in range(30, 0, -2):
+        value = 1.0 - value * angle * angle / (order * (order - 1))
+    return max(-1.0, value)
+
+
+def learning_rate(
+    spec: ScheduleSpec, *, step: float, steps: int, cos: Callable[[float], float] = math.cos
+) -> float:
     """Return the rate of one step: linear warm-up, then a decay from `lr` down to `lr_min`.
 
     Args:
@@ -21,9 +31,7 @@ def learning_rate(spec: ScheduleSpec, *, step: float, steps: int) -> float:
     if spec.schedule == "wsd":
         left = max(0.0, min(1.0, (1.0 - progress) / spec.decay_share))
         return spec.lr_min + (spec.lr - spec.lr_min) * left
-    return spec.lr_min + (spec.lr - spec.lr_min) * 0.5 * (
-        1.0 + math.cos(math.pi * min(1.0, progress))
-    )
+    return spec.lr_min + (spec.lr - spec.lr_min) * 0.5 * (1.0 + cos(math.pi * min(1.0, progress)))
 
 
 def is_decayed(name: str, shape: Sequence[int]) -> bool:
