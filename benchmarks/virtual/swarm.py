@@ -21,7 +21,6 @@ import trio.testing
 from benchmarks.virtual.machine import TimedLearner, VirtualThread, run_inline
 from murmura.node.host.identity import verify_signature
 from murmura.protocols.collective.recipe import Cost
-from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
@@ -32,7 +31,7 @@ from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.holder import Holder
-from murmura.swarm.collective.mode import averager_options, peer_class
+from murmura.swarm.collective.mode import averager_options, new_holder, peer_class
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.learner.task import Task, TextTask, open_task
 from murmura.swarm.mode import RunContext
@@ -150,7 +149,7 @@ class Swarm:
             contributions=ledger, **shared, **unused,
         )  # fmt: skip
         learner = self._learner(number, machine)
-        holder = Holder(learner, run.settings(CollectiveSpec))
+        holder = new_holder(learner, run, context.me)
         holder.quota = learner.quota
         if machine.restore:
             machine.restore(holder)

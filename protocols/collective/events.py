@@ -276,6 +276,8 @@ class FetchState:
     fragment: int
     witnesses: tuple[PeerID, ...] = ()
     """Other members that report the same state. Most of them must confirm it."""
+    line: bytes = b""
+    """The lineage hash of that state. What is fetched must have it in its recent history."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -272,8 +272,8 @@ class PeerProgress:
             if donors:
                 self._fetching = index
                 donor = donors.pop()
-                others = [peer for peer in self._holders[index] if peer != donor]
-                return [FetchState(donor, index, tuple(others[:WITNESSES_MAX]))]
+                others = tuple(peer for peer in self._holders[index] if peer != donor)
+                return [FetchState(donor, index, others[:WITNESSES_MAX], self._lines[index][0])]
         self._donors.clear()
         if self._fetched:
             return []  # they are adopted first

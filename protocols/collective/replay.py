@@ -27,7 +27,7 @@ class PastRound:
     version: Natural
     line: Line
     """Of the resulting state."""
-    members: Annotated[tuple[Name, ...], Size(2, MEMBERS_MAX)]
+    members: Annotated[tuple[Name, ...], Size(1, MEMBERS_MAX)]
     shards: Annotated[tuple[Natural, ...], Size(1, MEMBERS_MAX)]
     """The number of values that each member summed."""
     digest: Digest

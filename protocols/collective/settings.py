@@ -13,6 +13,7 @@ from murmura.protocols.schema import Fraction, Range, SchemaError, Size
 
 FRAGMENTS_MAX: Final = 256
 _SAMPLES_MAX: Final = 1 << 48
+_SLOPES_MAX: Final = 1024
 _ADAPTED: Final = (
     *("local_steps", "outer_rate", "outer_momentum", "fragments"),
     *("overlap_steps", "overlap_steps_max", "mixing", "early_share"),
@@ -77,8 +78,9 @@ class CollectiveSpec:
     batches, round length, overlap and outer rates adapt to the peers present. Empty: every peer
     trains all steps with the settings above."""
     method: Annotated[str, Size(1, 64)] = "diloco"
-    """The outer method: `diloco`, `sparseloco`, `lion`, or an installed one. Those after the first
-    have their own compression and outer step, so `codec`, `outer_rate` and `outer_momentum` do not apply."""
+    """The outer method: `diloco`, `sparseloco`, `lion`, `one_byte`, or an installed one. The built-in
+    ones after the first have their own compression and outer step, so `codec`, `outer_rate` and
+    `outer_momentum` do not apply."""
 
     def __post_init__(self) -> None:
         for item in fields(self):
@@ -109,6 +111,11 @@ class CollectiveSpec:
         return max(self.overlap_steps, self.overlap_steps_max)
 
     @property
+    def is_zeroth_order(self) -> bool:
+        """Whether peers train with forward passes only, and all-gather the slopes that they measure."""
+        return self.method == "one_byte"
+
+    @property
     def averaging(self) -> AveragingSpec:
         """How groups form."""
         return AveragingSpec(
@@ -131,6 +138,8 @@ class CollectiveSpec:
                 "model.norm",
                 "has running statistics, which are not averaged: a run of mode collective has none",
             )
+        if self.is_zeroth_order:
+            self._check_zeroth_order(run)
         if self.recipe and run.has_own_data:
             raise SchemaError(
                 "collective.recipe",
@@ -145,6 +154,27 @@ class CollectiveSpec:
             )
         if run.security.verify:
             self._check_verified(run)
+
+    def _check_zeroth_order(self, run: RunSpec) -> None:
+        if isinstance(run.data, ScriptDataSpec):
+            raise SchemaError(
+                "collective.method",
+                "one_byte replaces the backward pass and the optimizer, which a script runs itself:"
+                " use a run file, or the method lion",
+            )
+        for name in ("recipe", "fragments", "overlap_steps", "overlap_steps_max"):
+            if getattr(self, name) != getattr(CollectiveSpec(), name):
+                raise SchemaError(
+                    f"collective.{name}",
+                    "cannot be used with one_byte, whose rounds have a fixed length and need the"
+                    " whole, current model: remove this key",
+                )
+        for name, value, limit in (
+            ("collective.local_steps", self.local_steps, _SLOPES_MAX),
+            ("optimizer.lr", max(run.optimizer.lr, run.optimizer.lr_min), 1),
+        ):
+            if value > limit:
+                raise SchemaError(name, f"must be at most {limit} with one_byte")
 
     def _check_verified(self, run: RunSpec) -> None:
         """Refuse what members could not recompute, or not tell from a lie."""
@@ -167,6 +197,11 @@ class CollectiveSpec:
             raise SchemaError(
                 "collective.local_steps", f"must be at most {VERIFIED_STEPS_MAX} in a verified run"
             )
+
+
+def is_zeroth_order(run: RunSpec) -> bool:
+    """Tell whether a run of any mode trains without gradients and optimizer state."""
+    return isinstance(run.table, CollectiveSpec) and run.table.is_zeroth_order
 
 
 def budget_of(run: RunSpec) -> Budget:

@@ -190,6 +190,8 @@ class Averager:
       bounded: shards have a maximum size, and clipping keeps the weights of `bounding`. The same at
         all peers, so it is off in runs that earlier releases can join.
       combine: replaces the mean of a chunk, unless it returns None.
+      gathers: all-gather instead: the "mean" is the concatenation of the members' vectors, and
+        stays encoded. Needs a codec that is not direct, and no notary.
     """
 
     def __init__(
@@ -210,6 +212,7 @@ class Averager:
         compact: bool = False,
         bounded: bool = False,
         combine: Combine | None = None,
+        gathers: bool = False,
     ) -> None:
         spec = spec or AveragingSpec()
         self.core = Averaging(me, spec, rng=rng, bandwidth_max=bandwidth_max)
@@ -227,6 +230,7 @@ class Averager:
             compact,
             bounded,
             combine,
+            gathers,
         )
         self._bounds: dict[str, Callable[[Sequence[Member]], Inputs]] = {}
         self._wanted: dict[str, _Wanted] = {}

@@ -6,6 +6,9 @@ with sending. Each member sends about twice the vector, whatever the size of the
 
 The owner sums in PeerID order and keeps the encoded mean that it sends. All members therefore hold
 the same bits with any codec, and they compare hashes of the encoded chunks to confirm it.
+
+An all-gather is the same exchange of a longer vector: each member's shard is its own vector, so the
+calls carry no values and nothing is summed.
 """
 
 from __future__ import annotations
@@ -101,12 +104,13 @@ class Tools:
     """Large means stay encoded."""
     bounded: bool = False
     combine: Combine | None = None
+    gathers: bool = False
     """See `Averager`."""
 
     def memory_for_mean(self, elements: int) -> Tensor | None:
         """Return (n,) float32, or None if the mean is large and can stay encoded."""
         can_stay = self.compact and not self.codec.direct and self.notary is None
-        if can_stay and spool.is_large(4 * elements):
+        if self.gathers or (can_stay and spool.is_large(4 * elements)):
             return None
         return torch.empty(elements, dtype=torch.float32)
 
@@ -170,6 +174,8 @@ class Cut:
             slice(min(elements, span.start * block), min(elements, span.stop * block))
             for span in part_spans(-(-elements // block), [m.bandwidth for m in owners], share_max)
         ]
+        if tools.gathers:
+            spans = [slice(i * elements, (i + 1) * elements) for i in range(len(owners))]
         self.mean_codec = codec_of_means(tools.codec, len(self.members))
         owned = dict(zip((member.peer for member in owners), spans, strict=True))
         self.shards = tuple(owned.get(peer, slice(0, 0)) for peer in self.members)
@@ -308,7 +314,10 @@ class Exchange:
         """Send our values of one chunk to its owner, and receive their mean."""
         tools, span = self._tools, self._cut.chunks[part][chunk]
         values = self._vector[span]
-        if tools.codec.direct:
+        encoded: Chunk
+        if tools.gathers:
+            encoded, into = (), _places(self._cut.mean_codec, span)
+        elif tools.codec.direct:
             assert self._values is not None
             encoded = tools.codec.encode(values)
             into = [bytes_of(self._values[span])]
@@ -390,8 +399,9 @@ class Exchange:
         entry = self._sums[chunk]
         if len(self._cut.members) > 1:
             await entry.all_here.wait()
+        reduce = self._own_chunk if self._tools.gathers else self._sum
         try:
-            entry.encoded = await self._tools.codec_thread.run_own(self._sum, chunk, entry.received)
+            entry.encoded = await self._tools.codec_thread.run_own(reduce, chunk, entry.received)
         except _BadChunkError as bad:
             self._tools.caller.guard.fault(bad.peer, RemoteProtocolError(bad.reason, bad.peer))
             raise ExchangeFailedError(bad.peer, bad.reason) from bad
@@ -426,6 +436,16 @@ class Exchange:
         encoded = codec.encode(total)
         if self._values is not None and not codec.direct:
             total.copy_(codec.decode(encoded, elements))
+        self._hashes[self._mine][chunk] = _hash(encoded)
+        return encoded
+
+    def _own_chunk(self, chunk: int, received: dict[PeerID, Chunk]) -> Chunk:
+        """Return one encoded chunk of our vector, in an all-gather. Raises _BadChunkError."""
+        for peer, tensors in received.items():
+            if tensors:
+                raise _BadChunkError(peer, "sent values with a request of an all-gather")
+        size = self._tools.chunk_elements
+        encoded = self._cut.mean_codec.encode(self._vector[chunk * size : (chunk + 1) * size])
         self._hashes[self._mine][chunk] = _hash(encoded)
         return encoded
 

@@ -65,6 +65,9 @@ class Holder:
       room_bytes: spare memory. A larger outer gradient is spooled, at one write per round.
     """
 
+    rounds_kept = HISTORY_MAX - 1
+    """The most rounds that other peers can replay; see `swarm.collective.replay`."""
+
     def __init__(
         self,
         learner: Learner,
@@ -105,6 +108,10 @@ class Holder:
         """This peer trains alone, and has taken steps since the last average."""
         averaged_at = min(history.version for history in self.histories)
         return self.is_alone and max(self.step, self.learner.trained) > averaged_at
+
+    def mean_size(self, fragment: int, members: int) -> int:
+        """Return the length of the vector that results from a round of so many members."""
+        return self.fragments.size(fragment)
 
     # --- on the compute thread ---
 
@@ -169,15 +176,34 @@ class Holder:
             is_free = type(outer) is Outer and mean is not gradient
             out = gradient if is_free else spool.empty(len(gradient), gradient.dtype, self._folder)
             since = outer.outer_gradient_since(local, fragment, gradient, out=out)
-        if type(outer) is Outer:
-            outer.step(fragment, mean, last=last, rates=rates)
-        else:  # other methods may need the whole mean at once
-            outer.step(fragment, mean[:], last=last, rates=rates)
+        before = self.histories[fragment]
+        self.step_outer(outer, fragment, mean, before, history, last=last, rates=rates)
         if proposal is not None:
             self.outer.settle(fragment, proposal)
         self.histories[fragment] = history
         kept = self.spec.kept_share(overlapped=overlapped)
         self.outer.mix_into(local, fragment, kept=kept, since=since)
+
+    def step_outer(
+        self,
+        outer: OuterMethod,
+        fragment: int,
+        mean: Vector,
+        before: History,
+        after: History,
+        *,
+        last: bool,
+        rates: OuterRates | None,
+    ) -> None:
+        """Apply a round's mean to the outer state, or on any thread to an `outer_copy`."""
+        if type(outer) is Outer:
+            outer.step(fragment, mean, last=last, rates=rates)
+        else:  # other methods may need the whole mean at once
+            outer.step(fragment, mean[:], last=last, rates=rates)
+
+    def outer_copy(self) -> OuterMethod:
+        """Return a copy of the outer state, on which rounds can be replayed."""
+        return self.outer.shared_copy()
 
     def adopt(
         self,

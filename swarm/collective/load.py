@@ -27,6 +27,8 @@ _ROUND_HOPS: Final = 9
 def round_bytes(run: RunSpec, nodes: int) -> float:
     """Return what each of so many nodes uploads to average the whole model once."""
     spec = run.settings(CollectiveSpec)
+    if spec.is_zeroth_order:
+        return spec.local_steps * (nodes - 1)
     per_parameter = sum(_BYTES_PER_NUMBER[spec.codec])
     if spec.method == "lion":
         per_parameter = 2 * _SIGN_BYTES

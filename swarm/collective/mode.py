@@ -32,11 +32,12 @@ from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
 from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.one_byte_holder import OneByteHolder
 from murmura.swarm.collective.own_data import OwnDataPeer
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.resources import Resources
@@ -84,7 +85,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             learner = self._build_learner(task, batches, self._run.seed, device, room_bytes)
             if self._run.security.verify:
                 return VerifiedHolder(learner, self._spec, self._run, task, self._context.me)
-            return Holder(learner, self._spec, folder=self._context.folder, room_bytes=room_bytes)
+            return new_holder(
+                learner, self._run, self._context.me, self._context.folder, room_bytes
+            )
 
         holder = await compute.run_own(build)
         if (quota := holder.learner.quota) is not None:
@@ -96,7 +99,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             holder.step = step
 
         await self._begin_from_start(resources, holder.live, load, wanted=not resumed)
-        if not isinstance(holder, VerifiedHolder):  # there nobody could recompute it
+        # Nobody could recompute a verified run's local model, and a zeroth-order run has none.
+        if not (isinstance(holder, VerifiedHolder) or self._spec.is_zeroth_order):
             await self._resume_own(holder, resources)
         return holder
 
@@ -314,6 +318,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),
+            "payload_bytes_per_step": round(peer.payload_bytes / max(1, self._steps_trained), 1),
+            "rounds_replayed": peer.replay.rounds_replayed if peer.replay else 0,
             "rounds": core.rounds,
             "rounds_missed": core.missed,
             "rounds_missed_in_row": core.missed_in_row,
@@ -386,6 +392,20 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         return await self._write(path, lambda: tensors, options, step=step)
 
 
+def new_holder(
+    learner: Learner,
+    run: RunSpec,
+    me: PeerID,
+    folder: Path | None = None,
+    room_bytes: int | None = None,
+) -> Holder:
+    """Return the holder of a run that is not verified."""
+    spec = run.settings(CollectiveSpec)
+    if spec.is_zeroth_order:
+        return OneByteHolder(learner, run, me, folder)
+    return Holder(learner, spec, folder=folder, room_bytes=room_bytes)
+
+
 def peer_class(holder: Holder) -> type[CollectivePeer]:
     if holder.spec.recipe:
         return AdaptivePeer
@@ -399,6 +419,7 @@ def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:
         "spec": spec.averaging,
         "codec": method.codec or spec.codec,
         "combine": method.combine,
+        "gathers": spec.is_zeroth_order,
         "clips": spec.aggregate == "clip",
         "bandwidth_max": DIRECT_BYTES_PER_S,
         "compact": True,

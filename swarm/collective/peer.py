@@ -76,7 +76,7 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.averaging.exchange import AVERAGING_SERVICE
+from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, Chunk
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
@@ -155,7 +155,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             rng=random.Random(context.rng.getrandbits(64)),
             founds=founds,
             kept=kept,
-            verified=run.security.verify,
+            verified=run.security.verify or holder.spec.is_zeroth_order,
             halts=run_batch is None,
             has_data=has_data,
             is_known=holder.is_used,
@@ -185,8 +185,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self.last_group: tuple[PeerID, ...] = ()
         codec = holder.outer.codec
         self.replay = Replay(resources, holder, codec, run.training.steps) if codec else None
-        self._past: dict[int, Averaged] = {}
-        """By fragment: the round to keep for replay once it is applied."""
+        self._past: dict[int, tuple[tuple[slice, ...], tuple[Chunk, ...]]] = {}
+        """By fragment: the shards and chunks of a mean, to keep for replay once it is applied."""
+        self.payload_bytes = 0
+        """Encoded values sent and received in finished rounds, without protocol messages."""
         self._found: tuple[PeerID, ...] = ()
         self.screening: Screening | None = None
         """None in a verified run, whose members recompute each other's work instead."""
@@ -357,6 +359,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             return
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
         if alone:
+            if self._holder.spec.is_zeroth_order:  # encoding its proposals loses nothing
+                assert self._holder.outer.codec is not None
+                chunk = await self._codec.run_own(self._holder.outer.codec.encode, vector)
+                self._past[fragment] = (slice(0, len(vector)),), (chunk,)
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
         self._submitted[fragment] = vector
@@ -365,7 +371,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._driver.feed(result)
         else:
             if self.replay:
-                self._past[fragment] = result
+                self._past[fragment] = result.shards, result.chunks
+            self.payload_bytes += result.bytes_sent + result.bytes_received
             self._arrived(wanted, result.vector, result.group, result.notes, result.weights)
 
     async def _averaged(self, wanted: BeginRound, vector: Tensor) -> Averaged | RoundMissed:
@@ -374,7 +381,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         average = functools.partial(self._average, wanted, vector)
         samples = self.core.fragments[wanted.fragment].submitted * self._context.run.training.batch
         try:
-            if self.screening is None:
+            # The tests need a dense mean. Slopes are bounded by their normalization instead.
+            if self.screening is None or self._holder.spec.is_zeroth_order:
                 return await average()
             return await self.screening.screened(
                 wanted, vector, average,
@@ -448,7 +456,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             finite = False
         del mean  # the next step need not share the memory with it
         if finite and self.replay and fragment in self._past:
-            await self.replay.record(fragment, history, wanted.rates, self._past.pop(fragment))
+            await self.replay.record(fragment, history, wanted.rates, *self._past.pop(fragment))
         if finite and fragment == 0:
             self._context.contributions.accept(wanted.version, self._accepted_samples())
         self._driver.feed(MeanApplied(trio.current_time(), fragment, finite))
@@ -487,6 +495,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             )
             if self.screening and self.screening.trust.is_distrusted:  # nobody will take our work
                 await self._compute.run_own(self._holder.take_outer, fragment)
+            if self.replay:
+                self.replay.adopted(fragment)
             self._snapshots = self._new_snapshots()  # versions may come again on another line
         except NonFiniteError:
             finite = False
@@ -540,7 +550,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         if self.replay:
             async with self._outer_lock:
                 ours = self._holder.histories[fragment]
-                copied = await self._codec.run_own(self._holder.outer.shared_copy)
+                copied = await self._codec.run_own(self._holder.outer_copy)
             if replayed := await self.replay.catch_up(wanted, ours, copied):
                 return replayed
             del copied

@@ -5,11 +5,13 @@ The result is a state like a fetched one, and passes the same tests before it is
 
 from __future__ import annotations
 
+import functools
 import itertools
 import logging
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, TypeAlias
 
 from torch import Tensor
 
@@ -21,7 +23,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
 from murmura.swarm.averaging import codecs
-from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS, Averaged
+from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS
 from murmura.swarm.averaging.encoded import EncodedVector
 from murmura.swarm.averaging.exchange import Chunk, digest_of
 from murmura.swarm.averaging.parts import chunk_spans
@@ -34,10 +36,12 @@ from murmura.swarm.resources import Resources
 log = logging.getLogger(__name__)
 
 REPLAY_SERVICE: Final = "replay"
-ROUNDS_KEPT: Final = HISTORY_MAX - 1
 _BYTES_PER_PARAMETER_MAX: Final = 2
 _HEADER_S: Final = 8.0
 _CHUNK_S: Final = 120.0
+
+_Rounds: TypeAlias = dict[bytes, tuple[PastRound, tuple[Chunk, ...]]]
+"""Oldest first, by the lineage hash of the state before the round."""
 
 
 class Replay:
@@ -52,28 +56,43 @@ class Replay:
     ) -> None:
         self._caller, self._thread = resources.caller, resources.codec
         self._holder, self._codec, self._steps = holder, codec, steps
-        self._kept: dict[int, dict[bytes, tuple[PastRound, tuple[Chunk, ...]]]] = defaultdict(dict)
-        """By fragment, and by the state before the round."""
+        self._kept: dict[int, _Rounds] = defaultdict(dict)
+        self._replayed: dict[int, _Rounds] = {}
+        """By fragment: the rounds that led to a fetched state. They are kept if it is adopted."""
         self.rounds_replayed = 0
 
     async def record(
-        self, fragment: int, history: History, rates: OuterRates | None, averaged: Averaged
+        self,
+        fragment: int,
+        history: History,
+        rates: OuterRates | None,
+        shards: Sequence[slice],
+        chunks: tuple[Chunk, ...],
     ) -> None:
         """Keep a round that has been applied."""
         past = PastRound(
             version=history.version,
             line=history.lines[0],
             members=history.members,
-            shards=tuple(shard.stop - shard.start for shard in averaged.shards),
-            digest=await self._thread.run_own(digest_of, averaged.chunks),
+            shards=tuple(shard.stop - shard.start for shard in shards),
+            digest=await self._thread.run_own(digest_of, chunks),
             rates=rates,
             plan=history.plan,
         )
-        kept = self._kept[fragment]
-        kept[history.lines[1]] = past, averaged.chunks
-        size = sum(tensor.data.nbytes for chunk in averaged.chunks for tensor in chunk)
-        rounds = min(ROUNDS_KEPT, _BYTES_PER_PARAMETER_MAX * sum(past.shards) // size)
-        while len(kept) > rounds:
+        self._keep(self._kept[fragment], fragment, history.lines[1], past, chunks)
+
+    def adopted(self, fragment: int) -> None:
+        """The state that was fetched last is now ours, so others can replay its rounds from us."""
+        for line, (past, chunks) in self._replayed.pop(fragment, {}).items():
+            self._keep(self._kept[fragment], fragment, line, past, chunks)
+
+    def _keep(
+        self, kept: _Rounds, fragment: int, line: bytes, past: PastRound, chunks: tuple[Chunk, ...]
+    ) -> None:
+        kept[line] = past, chunks
+        size = sum(tensor.data.nbytes for chunk in chunks for tensor in chunk)
+        room = _BYTES_PER_PARAMETER_MAX * self._holder.fragments.size(fragment)
+        while len(kept) > min(self._holder.rounds_kept, room // size):
             del kept[next(iter(kept))]
 
     async def answer(self, incoming: Incoming) -> Answer:
@@ -84,7 +103,7 @@ class Replay:
         lines, kept = self._holder.histories[wanted.fragment].lines, self._kept[wanted.fragment]
         if wanted.line == lines[0] and wanted.chunk is None:
             return Answer()
-        if wanted.line not in kept or kept[wanted.line][0].line not in lines:
+        if not _leads_to(kept, wanted.line, lines):
             raise Refusal("not-here", "this peer does not have that round")
         past, chunks = kept[wanted.line]
         if wanted.chunk is None:
@@ -98,17 +117,30 @@ class Replay:
     ) -> tuple[dict[str, Tensor], History] | None:
         """Advance a copy of our state to the donor's. None if that is not possible."""
         fragment, rounds = wanted.fragment, 0
+        self._replayed.pop(fragment, None)
+        replayed: _Rounds = {}
         try:
-            while rounds < ROUNDS_KEPT and (past := await self._next_round(wanted, history)):
-                mean = await self._mean(wanted, history.lines[0], past)
-                await self._thread.run_own(self._step, outer, fragment, mean, past)
+            while rounds < self._holder.rounds_kept and (
+                past := await self._next_round(wanted, history)
+            ):
                 lines = (past.line, *history.lines)[:HISTORY_MAX]
-                history, rounds = History(past.version, lines, past.members, past.plan), rounds + 1
+                if wanted.line in history.lines and wanted.line not in lines:
+                    break  # the core would no longer recognize the state that it asked for
+                after = History(past.version, lines, past.members, past.plan)
+                mean, chunks = await self._mean(wanted, history.lines[0], past)
+                step = functools.partial(
+                    self._holder.step_outer, outer, fragment, mean, history, after,
+                    last=past.version >= self._steps, rates=past.rates,
+                )  # fmt: skip
+                await self._thread.run_own(step)
+                self._keep(replayed, fragment, history.lines[0], past, chunks)
+                history, rounds = after, rounds + 1
         except (*CALL_FAILURES, NonFiniteError) as error:
             log.info("rounds not replayed: peer=%s reason=%s", wanted.peer, error)
             return None
-        if not rounds:
+        if not rounds or wanted.line not in history.lines:
             return None
+        self._replayed[fragment] = replayed
         self.rounds_replayed += rounds
         return await self._thread.run_own(lambda: outer.state(fragment, copy=False)), history
 
@@ -132,12 +164,14 @@ class Replay:
             return None
         with self._caller.guard.blaming(peer):
             past = decode_untrusted(PastRound, answer.message)
-            fits = sum(past.shards) == self._holder.fragments.size(request.fragment)
+            fits = sum(past.shards) == self._holder.mean_size(request.fragment, len(past.members))
             if not fits or {bool(past.plan), bool(past.rates)} != {bool(self._holder.spec.recipe)}:
                 raise RemoteProtocolError("a past round does not fit this run")
         return past
 
-    async def _mean(self, wanted: FetchState, line: bytes, past: PastRound) -> EncodedVector:
+    async def _mean(
+        self, wanted: FetchState, line: bytes, past: PastRound
+    ) -> tuple[EncodedVector, tuple[Chunk, ...]]:
         shards = itertools.pairwise(itertools.accumulate(past.shards, initial=0))
         spans = [span for ends in shards for span in chunk_spans(slice(*ends), CHUNK_ELEMENTS)]
         codec, chunks = codecs.codec_of_means(self._codec, len(past.members)), []
@@ -154,9 +188,14 @@ class Replay:
         with self._caller.guard.blaming(wanted.peer):
             if await self._thread.run_own(digest_of, chunks) != past.digest:
                 raise RemoteProtocolError("a past mean does not match its hash")
-        return EncodedVector(codec, spans, chunks)
+        return EncodedVector(codec, spans, chunks), tuple(chunks)
 
-    def _step(
-        self, outer: OuterMethod, fragment: int, mean: EncodedVector, past: PastRound
-    ) -> None:
-        outer.step(fragment, mean[:], last=past.version >= self._steps, rates=past.rates)
+
+def _leads_to(kept: _Rounds, line: bytes, lines: Sequence[bytes]) -> bool:
+    """Tell whether kept rounds lead from a state to one of `lines`, and not into an abandoned fork."""
+    for _ in kept:
+        if line not in kept:
+            break
+        if (line := kept[line][0].line) in lines:
+            return True
+    return False

@@ -11,14 +11,18 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from murmura.protocols.collective.settings import is_zeroth_order
+from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.flat import spans
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.microbatches import Microbatches
+from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
 
@@ -41,6 +45,22 @@ class TrainedBatch:
     @property
     def measured_loss(self) -> float | None:
         return self.loss if self.finite and self.samples != 0 else None
+
+
+class _NoOptimizer:
+    """Takes the optimizer's place, and none of its memory, in a zeroth-order run."""
+
+    def __init__(self, parameters: Tensor, decayed_elements: int) -> None:
+        pass
+
+    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
+        raise LocalProtocolError("a zeroth-order run has no inner optimizer")
+
+    def vectors(self) -> Mapping[str, Tensor]:
+        return {}
+
+    def scalars(self) -> Mapping[str, Tensor]:
+        return {}
 
 
 class Learner:
@@ -72,7 +92,8 @@ class Learner:
         self.anchor: Tensor | None = None
         """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
         self._writing = Turns()
-        self.hosted = HostedModule(task.build(seed), run.optimizer, device=device)
+        optimizer = _NoOptimizer if is_zeroth_order(run) else run.optimizer
+        self.hosted = HostedModule(task.build(seed), optimizer, device=device)
         self._microbatches = Microbatches(run, self.hosted, task.at_once, room_bytes)
         module = self.hosted.module
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
@@ -90,16 +111,18 @@ class Learner:
     def train_batch(self) -> TrainedBatch:
         """Take one inner step on the next batch."""
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
-        if self.quota is None:
-            trained = self._train(self.batches(self.trained), rate)
-        elif positions := self.quota.positions(self.trained):
-            assert isinstance(self._task, TextTask)
-            trained = self._train(self._task.batch_at(positions), rate)
-            trained = replace(trained, samples=len(positions))
-        else:
-            trained = TrainedBatch(0.0, finite=True, samples=0)
+        batch, samples = self.batch_of(self.trained)
+        trained = TrainedBatch(0.0, finite=True) if batch is None else self._train(batch, rate)
         self.trained += 1
-        return trained
+        return replace(trained, samples=samples)
+
+    def batch_of(self, step: int) -> tuple[Batch | None, int | None]:
+        """Return a step's batch, and its size if the quota sets it. The quota may skip a step."""
+        if self.quota is None:
+            return self.batches(step), None
+        assert isinstance(self._task, TextTask)
+        positions = self.quota.positions(step)
+        return self._task.batch_at(positions) if positions else None, len(positions)
 
     def train_samples(
         self, positions: Sequence[int], *, progress: float, scale: float
@@ -177,6 +200,19 @@ class Learner:
             return self.loss_on(vector, batch)
         finally:
             self.hosted.module.train()
+
+    @torch.no_grad()
+    def perturbed_loss(self, origin: Tensor, perturbation: Perturbation, batch: Batch) -> float:
+        """Return the `score` at `origin + perturbation`, and leave the parameters at `origin` (n,).
+
+        They are restored by copying, because subtracting the perturbation would not be exact.
+        """
+        try:
+            for span in spans(len(origin)):
+                self.flat[span] = perturbation[span].add_(origin[span])
+            return self.score(self.flat, batch)
+        finally:
+            spool.copy_into(self.flat, origin)
 
     def evaluate(self, *, writes: bool = False) -> Evaluation:
         """Compute the validation loss.

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
+from torch import Tensor
+
+from murmura.protocols.collective.settings import is_zeroth_order
 from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.task import Batch, Batches, open_task
 from murmura.swarm.measuring import Measured, rate
 
@@ -19,10 +25,13 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     task = open_task(run, path=path)
     batches = task.batches(0, salt=b"bench")
     learner = Learner(run, task, batches, seed=run.seed, device=device)
-    samples = _samples_within(learner, batches, run.training.batch, seconds)
-    trained_s = 1 / rate(learner.train_batch, seconds)
+    step: Callable[[], object] = learner.train_batch
+    if is_zeroth_order(run):
+        step = functools.partial(_two_forward_passes, learner, spool.clone(learner.flat, None))
+    samples = _samples_within(learner, step, run.training.batch, seconds)
+    trained_s = 1 / rate(step, seconds)
     if samples < run.training.batch:
-        step_s = min(trained_s, _step_s(learner))
+        step_s = 0.0 if is_zeroth_order(run) else min(trained_s, _step_s(learner))
         trained_s = (trained_s - step_s) * run.training.batch / samples + step_s
     yield Measured(
         f"whole model on {describe_device(device)}" if device != "cpu" else "whole model",
@@ -31,17 +40,25 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     )
 
 
-def _samples_within(learner: Learner, batches: Batches, batch: int, seconds: float) -> int:
+def _two_forward_passes(learner: Learner, origin: Tensor) -> None:
+    batch = learner.batches(0)
+    for length in (1e-3, -1e-3):
+        learner.perturbed_loss(origin, Perturbation.along(bytes(16), 0, length), batch)
+
+
+def _samples_within(
+    learner: Learner, step: Callable[[], object], batch: int, seconds: float
+) -> int:
     """Let the learner train on as many samples of each batch as it can a few times in these seconds; return how many that are.
 
     A batch of a large model may take minutes.
     """
-    samples = 1
+    samples, batches = 1, learner.batches
     while samples < batch:
         learner.batches = _first(batches, samples)
-        learner.train_batch()  # the first one of a size chooses kernels
+        step()  # the first one of a size chooses kernels
         began_s = time.perf_counter()
-        learner.train_batch()
+        step()
         if time.perf_counter() - began_s > seconds / 8:
             return samples
         samples = min(2 * samples, batch)

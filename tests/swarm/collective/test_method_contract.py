@@ -7,8 +7,8 @@ import pytest
 import torch
 
 from benchmarks.byzantine.malicious import ATTACKS
+from benchmarks.methods.plugins import load_example
 from benchmarks.virtual.swarm import Machine, simulate
-from examples.median_method import Median
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.codecs import CODECS, codec_of_means, decode_untrusted
@@ -21,16 +21,28 @@ from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
 from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
 from tests.swarm.collective.test_holder import born
+from tests.swarm.collective.test_one_byte import ONE_BYTE, SLOWLY_LEARNED
 
 pytestmark = pytest.mark.trio
+Median = load_example("median_method")["Median"]
 LEARNED = 0.8
 """The loss starts at 2.3."""
 
 
-@pytest.fixture(params=["diloco", "sparseloco", "lion", "median"])
+FIRST_ORDER = ["diloco", "sparseloco", "lion", "median"]
+first_order = pytest.mark.parametrize("run", FIRST_ORDER, indirect=True)
+
+
+@pytest.fixture(params=[*FIRST_ORDER, "one_byte"])
 def run(request):
     table = replace(EARLIER.table, method=request.param, peers_to_start=3, early_share=0.25)
+    if table.is_zeroth_order:
+        return replace(ONE_BYTE, table=table)
     return replace(EARLIER, table=table, model=replace(EARLIER.model, width=128))
+
+
+def learned(run):
+    return SLOWLY_LEARNED if run.table.is_zeroth_order else LEARNED
 
 
 def own_part(holder):
@@ -60,11 +72,12 @@ def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(r
         if first.holder.outer.codec:  # it caught up from the compressed means alone
             assert resumed.peer.replay.rounds_replayed >= 3
             assert STATE_SERVICE not in resumed.peer._caller.statistics().services
-        assert_one_model(swarm.nodes, LEARNED)
+        assert_one_model(swarm.nodes, learned(run))
 
     simulate(run, script)
 
 
+@first_order  # test_one_byte.py has the attacks on a method without sums
 @pytest.mark.parametrize("attack", ["scaled", "false_sums"])
 def test_the_default_defences_hold(run, attack):
     nodes, attackers, named = attacked(run, ATTACKS[attack], honest=2)
@@ -72,6 +85,7 @@ def test_the_default_defences_hold(run, attack):
     assert_one_model(nodes, LEARNED)
 
 
+@first_order
 def test_private_state_changes_only_when_a_round_counts(run):
     holder = Holder(born().learner, run.table)
     holder.train(0)
@@ -82,6 +96,7 @@ def test_private_state_changes_only_when_a_round_counts(run):
     assert all(vector.any() for vector in holder.outer.private().values())
 
 
+@first_order
 def test_a_peer_alone_loses_nothing_to_compression(run):
     holder = Holder(born().learner, run.table)
     holder.train(0)
@@ -112,7 +127,7 @@ def test_a_damaged_payload_is_refused_or_decodes_to_finite_values(run, members):
 def test_installed_methods_are_found_and_missing_ones_are_named(tmp_path, monkeypatch):
     (info := tmp_path / "plugin-1.dist-info").mkdir()
     (info / "METADATA").write_text("Name: plugin\nVersion: 1\n")
-    points = "[murmura.methods]\nmine = examples.median_method:Median\nbroken = no_such:Method\n"
+    points = "[murmura.methods]\nmine = tests.swarm.collective.test_method_contract:Median\nbroken = no_such:Method\n"
     (info / "entry_points.txt").write_text(points)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(methods, "_METHODS", dict(methods._METHODS))
