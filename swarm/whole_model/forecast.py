@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
+from murmura.protocols.collective.settings import is_zeroth_order
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import ConvnetSpec, DigitsSpec, MlpSpec, RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
@@ -59,15 +61,18 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     cut = footprint.whole(model)
     vector = trained_numbers(run) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
-    device = weights + int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
+    trains = not is_zeroth_order(run)  # with a gradient and an optimizer
+    device = weights + trains * int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
     device += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
     shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
     shared += footprint.batch_bytes(model, run.training.batch)
-    if getattr(run.table, "method", "diloco") != "diloco":
+    if trains and getattr(run.table, "method", "diloco") != "diloco":
         shared += _METHOD_VECTORS * vector
     if run.security.verify:  # a second learner recomputes other members' work
         shared += device + AUDIT_VECTORS * vector
     activations = footprint.Activations.of(model, cut)
+    if not trains:  # no layer's activations are kept
+        activations = replace(activations, layers=0)
     microbatch = max(model.context, footprint.microbatch_tokens(model, None, on_cpu=True))
     most = activations.size(
         min(microbatch, run.training.batch * model.context), footprint.Savings()
