@@ -52,7 +52,7 @@ from murmura.protocols.core import (
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means
+from murmura.swarm.averaging.codecs import CODECS, BlockCodec, Codec, codec_of_means
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
@@ -151,6 +151,7 @@ class Averaged:
 class _Wanted:
     """A round that a local caller is waiting for."""
 
+    tools: Tools
     vector: Tensor
     version: int
     weight: float
@@ -306,6 +307,7 @@ class Averager:
         common: bytes = b"",
         spare: Tensor | None = None,
         note: bytes = b"",
+        codec: BlockCodec | None = None,
     ) -> Averaged:
         """Average a vector with the others that want the same round; one at a time for a key.
 
@@ -318,6 +320,7 @@ class Averager:
           spare: (n,) float32 that nobody uses, such as an earlier mean: the new one may be put there, which saves making memory
             for it in each round.
           note: delivered to the whole group, in `Averaged.notes`.
+          codec: replaces the averager's own `BlockCodec` in this round.
         Raises:
           RoundAbortedError: nothing was averaged, and nothing changed.
           NotFiniteError: the vector has gone non-finite; it was sent to nobody.
@@ -326,12 +329,12 @@ class Averager:
             raise LocalProtocolError("only a float32 vector can be averaged")
         if key in self._wanted:
             raise LocalProtocolError(f"a round of {key} is already in progress")
-        tools = self._tools
+        tools = replace(self._tools, codec=codec) if codec else self._tools
         if not await tools.codec_thread.run_own(lambda: all(map(is_finite, spool.blocks(vector)))):
             raise NotFiniteError(version)
         layout = layout_of(vector.numel(), tools.codec, tools.chunk_elements, common=common)
         wanted = self._wanted[key] = _Wanted(
-            vector.detach(), version, weight, self._usable(spare, vector)
+            tools, vector.detach(), version, weight, self._usable(spare, vector)
         )
         try:
             now_s = trio.current_time()
@@ -459,7 +462,7 @@ class Averager:
             values = self._tools.memory_for_mean(len(wanted.vector))
         inputs = self._bounds[effect.key](effect.members) if effect.key in self._bounds else None
         exchange = Exchange(
-            self._tools,
+            wanted.tools,
             self._me,
             effect,
             wanted.vector,
@@ -486,7 +489,7 @@ class Averager:
         if self._tools.notary is not None and not effect.decided:
             own = OwnUpdate(wanted.vector, wanted.weight, effect.members)
         try:
-            mean = await fetch_mean(self._tools, effect, len(wanted.vector), held.count, own)
+            mean = await fetch_mean(wanted.tools, effect, len(wanted.vector), held.count, own)
         except ExchangeFailedError as error:
             log.info("mean not fetched: key=%s version=%d %s", effect.key, effect.version, error)
             self._failed(effect, error.peer)

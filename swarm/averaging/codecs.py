@@ -66,6 +66,10 @@ class BlockCodec(ABC):
     def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
         """Return (n,) float32 from tensors that match `specs`."""
 
+    def at(self, start: int) -> BlockCodec:
+        """Return the codec of a chunk that starts at this element, if the encoding varies by position."""
+        return self
+
     def of_means(self, members: int) -> Codec:
         """Return the codec of the combined proposals of so many members."""
         return self
@@ -167,6 +171,11 @@ def codec_of_means(codec: Codec, members: int = MEMBERS_MAX) -> Codec:
     if isinstance(codec, BlockCodec):
         return codec.of_means(members)
     return CODECS["int8"] if codec.name == E3M0.name else codec
+
+
+def codec_at(codec: Codec, start: int) -> Codec:
+    """Return the codec of the chunk of a vector that starts at this element."""
+    return codec.at(start) if isinstance(codec, BlockCodec) else codec
 
 
 def decode_untrusted(codec: Codec, tensors: Sequence[WireTensor], elements: int) -> Tensor:

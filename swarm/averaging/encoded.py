@@ -9,7 +9,7 @@ from typing import TypeAlias
 import torch
 from torch import Tensor
 
-from murmura.swarm.averaging.codecs import Codec
+from murmura.swarm.averaging.codecs import Codec, codec_at
 from murmura.swarm.calls import WireTensor
 
 
@@ -34,7 +34,7 @@ class EncodedVector:
         while at < stop:
             index = bisect.bisect_right(self._ends, at)
             first, end = self._ends[index - 1] if index else 0, self._ends[index]
-            decoded = self._codec.decode(self._chunks[index], end - first)
+            decoded = codec_at(self._codec, first).decode(self._chunks[index], end - first)
             values[at - start : end - start] = decoded[at - first : stop - first]
             at = end
         return values

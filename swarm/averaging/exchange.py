@@ -31,7 +31,13 @@ from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.averaging.codecs import BlockCodec, Codec, codec_of_means, decode_untrusted
+from murmura.swarm.averaging.codecs import (
+    BlockCodec,
+    Codec,
+    codec_at,
+    codec_of_means,
+    decode_untrusted,
+)
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.inputs import Inputs
 from murmura.swarm.averaging.notary import Notary, NotCommittedError, OwnUpdate, Promise
@@ -322,7 +328,9 @@ class Exchange:
             encoded = tools.codec.encode(values)
             into = [bytes_of(self._values[span])]
         else:
-            encoded = await tools.codec_thread.run_own(tools.codec.encode, values)
+            encoded = await tools.codec_thread.run_own(
+                codec_at(tools.codec, span.start).encode, values
+            )
             into = _places(self._cut.mean_codec, span)
         call = ChunkCall(self.effect.round_id, self.effect.exchange, chunk)
         signature, answer = await self._ask(peer, call, encoded, into)
@@ -370,7 +378,7 @@ class Exchange:
     def _take_mean(self, part: int, chunk: int, tensors: Chunk) -> None:
         """Check a chunk of the mean and put it in its place. Raises RemoteProtocolError."""
         span = self._cut.chunks[part][chunk]
-        codec = self._cut.mean_codec
+        codec = codec_at(self._cut.mean_codec, span.start)
         values = decode_untrusted(codec, tensors, span.stop - span.start)
         if self._values is not None and not codec.direct:  # a direct one was received there
             self._values[span] = values
@@ -420,7 +428,7 @@ class Exchange:
     def _sum(self, chunk: int, received: dict[PeerID, Chunk]) -> Chunk:
         """Return the encoded mean of one chunk; on the codec thread. Raises _BadChunkError."""
         span = self._cut.chunks[self._mine][chunk]
-        codec, elements = self._tools.codec, span.stop - span.start
+        codec, elements = codec_at(self._tools.codec, span.start), span.stop - span.start
         total = torch.empty_like(self._vector[span]) if self._values is None else self._values[span]
         for peer, tensors in received.items() if self._promise is not None else ():
             assert self._promise is not None
@@ -432,7 +440,7 @@ class Exchange:
             inputs.keep(span, codec, [received.get(peer, ()) for peer in self._cut.members])
         self._combine(vectors, out=total)
         spool.release(self._vector[span])
-        codec = self._cut.mean_codec
+        codec = codec_at(self._cut.mean_codec, span.start)
         encoded = codec.encode(total)
         if self._values is not None and not codec.direct:
             total.copy_(codec.decode(encoded, elements))
@@ -466,8 +474,9 @@ class Exchange:
         """Return a member's values of one chunk. Raises _BadChunkError."""
         if peer == self._me:
             return self._vector[span]
+        codec = codec_at(self._tools.codec, span.start)
         try:
-            return decode_untrusted(self._tools.codec, received[peer], span.stop - span.start)
+            return decode_untrusted(codec, received[peer], span.stop - span.start)
         except RemoteProtocolError as error:
             raise _BadChunkError(peer, error.reason) from error
 
@@ -581,7 +590,7 @@ async def _fetch_from(
 
 def _places(codec: Codec, span: slice) -> list[memoryview]:
     """Return memory for one chunk of a mean, so that no answer can take more."""
-    specs = codec.specs(span.stop - span.start)
+    specs = codec_at(codec, span.start).specs(span.stop - span.start)
     return [allocate(spec.byte_count) for spec in specs]
 
 
@@ -594,7 +603,7 @@ def _take_part(
 ) -> None:
     """Check one part of a mean that was fetched, and put it in its place. Raises RemoteProtocolError."""
     for span, tensors in zip(spans, chunks, strict=True):
-        decoded = decode_untrusted(codec, tensors, span.stop - span.start)
+        decoded = decode_untrusted(codec_at(codec, span.start), tensors, span.stop - span.start)
         if values is not None:
             values[span] = decoded
         advance()

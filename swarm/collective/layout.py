@@ -32,7 +32,8 @@ class Fragments:
 
     def __init__(self, layout: Layout, names: Sequence[Sequence[str]]) -> None:
         places = {piece.name: (piece.start, piece.end) for piece in layout.pieces}
-        self._bounds = [_joined(sorted(places[name] for name in group)) for group in names]
+        self._tensors = [sorted(places[name] for name in group) for group in names]
+        self._bounds = [_joined(tensors) for tensors in self._tensors]
         self.elements = layout.elements
 
     def __len__(self) -> int:
@@ -41,6 +42,10 @@ class Fragments:
     def size(self, fragment: int) -> int:
         """Return the number of parameters in a fragment."""
         return sum(end - start for start, end in self._bounds[fragment])
+
+    def tensor_sizes(self, fragment: int) -> list[int]:
+        """Return the sizes of a fragment's tensors, in the order of its vector."""
+        return [end - start for start, end in self._tensors[fragment]]
 
     def gather(self, vector: Tensor, fragment: int) -> Tensor:
         """Return a copy of a fragment of a vector (n,) as one vector (size,)."""

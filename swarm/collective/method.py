@@ -50,6 +50,13 @@ class OuterMethod(ABC):
         """Return this peer's own state, which starts at zero. It is checkpointed, and never sent."""
         return {}
 
+    def codec_of(self, fragment: int) -> BlockCodec | None:
+        """Return the codec of a fragment's next round, if the method has a `codec`.
+
+        It may depend on the shared state, but must be identical on every peer.
+        """
+        return self.codec
+
     def combine(self, proposals: Sequence[Tensor], weights: Sequence[float]) -> Tensor | None:
         """Combine the members' values of one chunk. None takes the run's `collective.aggregate`.
 

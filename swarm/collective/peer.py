@@ -75,6 +75,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, Chunk
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
@@ -183,8 +184,9 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
-        codec = holder.outer.codec
-        self.replay = Replay(resources, holder, codec, run.training.steps) if codec else None
+        self.replay = Replay(resources, holder, run.training.steps) if holder.outer.codec else None
+        self._codecs: dict[int, BlockCodec | None] = {}
+        """By fragment: the outer method's codec in the current round."""
         self._past: dict[int, tuple[tuple[slice, ...], tuple[Chunk, ...]]] = {}
         """By fragment: the shards and chunks of a mean, to keep for replay once it is applied."""
         self.payload_bytes = 0
@@ -350,22 +352,22 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         nobody = not self._averager.core.contacts.live(now_s())
         alone = wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE)
         self._past.pop(fragment, None)
+        holder = self._holder
         try:
-            vector = await self._compute.run_own(
-                lambda: self._holder.propose(fragment, alone=alone)
+            vector, codec = await self._compute.run_own(
+                lambda: (holder.propose(fragment, alone=alone), holder.outer.codec_of(fragment))
             )
         except NonFiniteError:
             self._driver.feed(RoundBegun(now_s(), fragment, finite=False))
             return
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
         if alone:
-            if self._holder.spec.is_zeroth_order:  # encoding its proposals loses nothing
-                assert self._holder.outer.codec is not None
-                chunk = await self._codec.run_own(self._holder.outer.codec.encode, vector)
+            if codec and holder.spec.is_zeroth_order:  # encoding its proposals loses nothing
+                chunk = await self._codec.run_own(codec.encode, vector)
                 self._past[fragment] = (slice(0, len(vector)),), (chunk,)
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
-        self._submitted[fragment] = vector
+        self._submitted[fragment], self._codecs[fragment] = vector, codec
         result = await self._averaged(wanted, vector)
         if isinstance(result, RoundMissed):
             self._driver.feed(result)
@@ -407,6 +409,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 return await self._averager.average(
                     f"{OUTER}/{wanted.fragment}", wanted.version, vector,
                     self._holder.weight(wanted.weight), common=wanted.line, note=wanted.note,
+                    codec=self._codecs[wanted.fragment],
                 )  # fmt: skip
         raise RoundAbortedError("it was cancelled", newest=wanted.version, begun=begun)
 

@@ -51,11 +51,9 @@ class Replay:
       steps: of the run.
     """
 
-    def __init__(
-        self, resources: Resources, holder: Holder, codec: codecs.Codec, steps: int
-    ) -> None:
+    def __init__(self, resources: Resources, holder: Holder, steps: int) -> None:
         self._caller, self._thread = resources.caller, resources.codec
-        self._holder, self._codec, self._steps = holder, codec, steps
+        self._holder, self._steps = holder, steps
         self._kept: dict[int, _Rounds] = defaultdict(dict)
         self._replayed: dict[int, _Rounds] = {}
         """By fragment: the rounds that led to a fetched state. They are kept if it is adopted."""
@@ -127,7 +125,7 @@ class Replay:
                 if wanted.line in history.lines and wanted.line not in lines:
                     break  # the core would no longer recognize the state that it asked for
                 after = History(past.version, lines, past.members, past.plan)
-                mean, chunks = await self._mean(wanted, history.lines[0], past)
+                mean, chunks = await self._mean(wanted, history.lines[0], past, outer)
                 step = functools.partial(
                     self._holder.step_outer, outer, fragment, mean, history, after,
                     last=past.version >= self._steps, rates=past.rates,
@@ -170,11 +168,13 @@ class Replay:
         return past
 
     async def _mean(
-        self, wanted: FetchState, line: bytes, past: PastRound
+        self, wanted: FetchState, line: bytes, past: PastRound, outer: OuterMethod
     ) -> tuple[EncodedVector, tuple[Chunk, ...]]:
         shards = itertools.pairwise(itertools.accumulate(past.shards, initial=0))
         spans = [span for ends in shards for span in chunk_spans(slice(*ends), CHUNK_ELEMENTS)]
-        codec, chunks = codecs.codec_of_means(self._codec, len(past.members)), []
+        of_proposals = await self._thread.run_own(outer.codec_of, wanted.fragment)
+        assert of_proposals is not None
+        codec, chunks = codecs.codec_of_means(of_proposals, len(past.members)), []
         for index, span in enumerate(spans):
             request = encode(RoundWanted(wanted.fragment, line, index))
             answer = await self._caller.call(
@@ -183,7 +183,10 @@ class Replay:
             chunks.append(tuple(answer.tensors))
             with self._caller.guard.blaming(wanted.peer):
                 await self._thread.run_own(
-                    codecs.decode_untrusted, codec, chunks[-1], span.stop - span.start
+                    codecs.decode_untrusted,
+                    codecs.codec_at(codec, span.start),
+                    chunks[-1],
+                    span.stop - span.start,
                 )
         with self._caller.guard.blaming(wanted.peer):
             if await self._thread.run_own(digest_of, chunks) != past.digest:

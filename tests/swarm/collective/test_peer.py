@@ -62,18 +62,8 @@ class Faulty(Averager):
     aborts: Callable[[int], bool] = staticmethod(lambda version: False)
     change: Callable[[Tensor], Tensor] = staticmethod(lambda mean: mean)
 
-    async def average(
-        self,
-        key: str,
-        version: int,
-        vector: Tensor,
-        weight: float = 1.0,
-        *,
-        common: bytes = b"",
-        spare: Any = None,
-        note: bytes = b"",
-    ) -> Averaged:
-        done = await super().average(key, version, vector, weight, common=common, note=note)
+    async def average(self, key: str, version: int, *args: Any, **options: Any) -> Averaged:
+        done = await super().average(key, version, *args, **options)
         if self.aborts(version):
             raise RoundAbortedError("a test wants it so", newest=version, begun=True)
         return dataclasses.replace(done, mean=self.change(done.mean))
