@@ -16,6 +16,7 @@ from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.plan import member_name, report_of, to_bytes
 from murmura.protocols.collective.votes import Vote
 from murmura.protocols.schema import encode
+from murmura.swarm.averaging.codecs import codec_at
 from murmura.swarm.averaging.exchange import Exchange, _hash
 from murmura.swarm.calls import Answer, Incoming
 
@@ -166,8 +167,8 @@ def _false_sum(
 ) -> Any:
     honest(chunk, received)
     assert exchange._values is not None
-    values = exchange._values[exchange._cut.chunks[exchange._mine][chunk]]
-    codec = exchange._cut.mean_codec
+    span = exchange._cut.chunks[exchange._mine][chunk]
+    values, codec = exchange._values[span], codec_at(exchange._cut.mean_codec, span.start)
     encoded = codec.encode(change(values).nan_to_num())
     values.copy_(codec.decode(encoded, len(values)))
     exchange._hashes[exchange._mine][chunk] = _hash(encoded)
