@@ -25,11 +25,12 @@ from tests.swarm.collective.test_one_byte import ONE_BYTE, SLOWLY_LEARNED
 
 pytestmark = pytest.mark.trio
 Median = load_example("median_method")["Median"]
+load_example("lgreco_method")
 LEARNED = 0.8
 """The loss starts at 2.3."""
 
 
-FIRST_ORDER = ["diloco", "sparseloco", "lion", "median"]
+FIRST_ORDER = ["diloco", "sparseloco", "lion", "median", "lgreco"]
 first_order = pytest.mark.parametrize("run", FIRST_ORDER, indirect=True)
 
 
