@@ -45,10 +45,10 @@ def figures(data: Path, steps: int) -> tuple[dict[str, Any], dict[str, bool]]:
     report = {
         "payload_bytes_per_step": max(status["payload_bytes_per_step"] for status in statuses),
         "bytes_per_step_with_protocol": founder["bytes_per_step"],
-        "initial_loss": round(initial_loss, 4),
-        "final_loss": round(founder["held_out_loss"], 4),
+        "one_byte_initial_loss": round(initial_loss, 4),
+        "one_byte_final_loss": round(founder["held_out_loss"], 4),
         "identical_weights": len(set(hashes)) == 1,
-        "rounds": founder["rounds"],
+        "one_byte_rounds": founder["rounds"],
         "rounds_after_kill": resumed["rounds"],
         "rounds_of_late_joiner": joiner["rounds"],
         "rounds_replayed_by_late_joiner": joiner["rounds_replayed"],
@@ -56,7 +56,7 @@ def figures(data: Path, steps: int) -> tuple[dict[str, Any], dict[str, bool]]:
     }
     return report, {
         "payload_bytes_per_step": report["payload_bytes_per_step"] <= 16,
-        "final_loss": report["final_loss"] < 0.9 * initial_loss,
+        "one_byte_final_loss": report["one_byte_final_loss"] < 0.9 * initial_loss,
         **{
             key: bool(report[key])
             for key in ("identical_weights", "rounds_after_kill", "rounds_of_late_joiner")

@@ -2,16 +2,31 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
+from unittest import mock
 
 import torch
 import trio
 
+from benchmarks.methods.plugins import load_example
 from benchmarks.virtual.swarm import Machine, Swarm, simulate
+from murmura.protocols.collective import planner, recipe
+from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.run import RunSpec
 
 PEERS: Final = 8
+PLUGINS: Final = ("lgreco",)
+
+
+@dataclass(frozen=True, slots=True)
+class Tuning:
+    """Factors on the planner's choices. Every method has these two, and no others."""
+
+    outer_rate: float = 1.0
+    round_length: float = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,8 +39,10 @@ class Outcome:
     """Per peer, with all protocol messages."""
 
 
-def train(run: RunSpec, method: str, upload_bytes_s: float | None = None) -> Outcome:
+def train(run: RunSpec, method: str, upload_bytes_s: float | None, tuning: Tuning) -> Outcome:
     torch.set_num_threads(1)
+    if method in PLUGINS:
+        load_example(f"{method}_method")
 
     async def script(swarm: Swarm) -> Outcome:
         nodes = await swarm.add(dict.fromkeys(range(PEERS), Machine(upload_bytes_s=upload_bytes_s)))
@@ -40,6 +57,32 @@ def train(run: RunSpec, method: str, upload_bytes_s: float | None = None) -> Out
         )
 
     table = replace(run.table, method=method, codec="e3m0", peers_to_start=PEERS)
-    return simulate(
-        replace(run, table=table, training=replace(run.training, evaluate_every=0)), script
-    )
+    with _tuned(tuning):
+        return simulate(
+            replace(run, table=table, training=replace(run.training, evaluate_every=0)), script
+        )
+
+
+@contextmanager
+def _tuned(tuning: Tuning) -> Iterator[None]:
+    """Scale the planner's results, which no run-file key can do."""
+
+    def outer_rates(kind: recipe.Recipe, samples: list[int]) -> OuterRates:
+        rates = recipe.outer_rates(kind, samples)
+        return replace(rates, rate=rates.rate * tuning.outer_rate)
+
+    def best_setup(
+        budget: recipe.Budget, costs: tuple[recipe.Cost, ...], link_s: float
+    ) -> recipe.Setup:
+        best = recipe.best_setup(budget, costs, link_s)
+        steps = max(1, round(tuning.round_length * max(best.targets) / max(best.batches)))
+        scaled = recipe._setup(budget, costs, best.batches, steps, link_s if costs[1:] else 0.0)
+        # The planner's forecast stays the same, so that it puts no more peers on standby.
+        efficiency = best.useful_samples_per_s * scaled.round_s / sum(scaled.targets)
+        return best if tuning.round_length == 1 else replace(scaled, efficiency=efficiency)
+
+    rounds_min = max(1, round(recipe.ROUNDS_MIN / tuning.round_length))
+    with mock.patch.multiple(
+        planner, outer_rates=outer_rates, best_setup=best_setup, ROUNDS_MIN=rounds_min
+    ):
+        yield
