@@ -279,6 +279,8 @@ class AdaptiveCollective(Collective):
 
     def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
         if self.ready and len(status.fragments) == 1 and self._ignores(status):
+            if status.step and self._is_alongside(status):  # or one liar would outvote them all
+                self.progress.alongside.add(peer)
             status = PeerStatus(0, ())
         return super()._status_answered(peer, status)
 
@@ -289,6 +291,10 @@ class AdaptiveCollective(Collective):
             return True
         if theirs.version < ours.version and (not status.step or theirs.lines[0] in ours.lines):
             return True
+        return self._is_alongside(status)
+
+    def _is_alongside(self, status: PeerStatus) -> bool:
+        ours, (theirs,) = self._fragment, status.fragments
         in_majority = 2 * len(ours.group) > len(self.contacts) + 1 and self.share is not None
         is_running = not (self.missed_in_row or self._is_over or self.divergence.halted)
         return in_majority and is_running and theirs.version <= self.plan.version

@@ -87,6 +87,8 @@ class PeerProgress:
         """Our own state is one to keep."""
         self._asked: set[PeerID] = set()
         self._answers: dict[PeerID, PeerStatus] = {}
+        self.alongside: set[PeerID] = set()
+        """Members whose answers to this poll were left out, because they train in step with us."""
         self._donors: dict[int, list[PeerID]] = {}
         """Of the fragments that we are after, whom to ask next."""
         self._holders: dict[int, tuple[PeerID, ...]] = {}
@@ -206,6 +208,7 @@ class PeerProgress:
         self._state = "asking"
         self.since_s = min(self.since_s, now_s)
         self._answers.clear()
+        self.alongside.clear()
         known = [peer for peer in contacts if self._is_known(peer)]
         among = known if len(known) >= KNOWN_MIN else contacts
         asked = self._rng.sample(list(among), min(ASKED_MAX, len(among)))
@@ -227,7 +230,9 @@ class PeerProgress:
         self.rounds.clear()
         for index, own in enumerate(mine):
             found = {peer: status.fragments[index] for peer, status in said.items()}
-            verdict = judge(self._own, own, found, counts=self._counts)
+            verdict = judge(
+                self._own, own, found, counts=self._counts, alongside=len(self.alongside)
+            )
             if verdict is None:
                 waiting = [s.round for s in found.values() if s.lines[0] == own.lines[0]]
                 if any(waiting):

@@ -31,18 +31,20 @@ def judge(
     found: Mapping[PeerID, FragmentStatus],
     *,
     counts: bool,
+    alongside: int = 0,
 ) -> Verdict | None:
     """Say whose outer state of one fragment to take, or None to keep ours.
 
     Args:
       found: what members said.
       counts: whether our own state is one to keep; a newcomer's is not.
+      alongside: further members that are within a round of us, and so vote for our state.
     """
     line = mine.lines[0]
     same = [peer for peer, status in found.items() if status.lines[0] == line]
     ahead = {p: s for p, s in found.items() if line in s.lines[1:]}
     others = {p: s for p, s in found.items() if s.lines[0] != line and p not in ahead}
-    votes = len(same) + int(counts)
+    votes = len(same) + int(counts) + alongside
     if ahead and len(ahead) >= votes:
         return _most_common(ahead)
     if not others:

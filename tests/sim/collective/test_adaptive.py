@@ -5,12 +5,13 @@ from dataclasses import replace
 
 import pytest
 
+from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
 from murmura.protocols.collective.plan import Report, to_bytes
 from murmura.protocols.collective.planner import SPEED_RATIO_MAX
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from tests.sim.collective.test_seeds import add, come, cut, heal, kill, miss
-from tests.sim.collective.world import World
+from tests.sim.collective.world import World, peer
 
 STEPS = 1000
 SAMPLES = 8 * STEPS
@@ -101,6 +102,25 @@ def test_claimed_work_cannot_end_the_run(honest, sample_s):
     liar.forge = lambda note: to_bytes(lie)
     finish(world)
     assert len(trained(world)) - len(liar.positions) > SAMPLES / (1 + 2 * SPEED_RATIO_MAX)
+
+
+@pytest.mark.parametrize("honest", [2, 5])
+def test_one_member_cannot_end_the_run_by_offering_a_final_state(honest, monkeypatch):
+    world = started(honest + 1)
+    false, true = PeerStatus(STEPS, (FragmentStatus(STEPS, (bytes(16),), 0),)), world._status
+    lies = []
+
+    def status(who, other):
+        if other != peer(honest):
+            return true(who, other)
+        lies.append(who)
+        return replace(true(who, other), status=false)
+
+    world.run(20)
+    monkeypatch.setattr(world, "_status", status)
+    monkeypatch.setattr(world, "_fetch", lambda *_: pytest.fail("a member follows the liar"))
+    world.run(150)
+    assert len(set(lies)) == honest
 
 
 def test_a_lone_peer_resumes_in_the_middle_of_a_round():
