@@ -10,29 +10,30 @@ import json
 import multiprocessing
 import os
 import sys
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.methods import one_byte
+from benchmarks.methods import crowd, one_byte
 from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed
 from murmura.node.host.limits import processor
 
-_PARTS: Final = ("comparison", "one_byte")
+_DEFAULT_PARTS: Final = ("comparison", "one_byte")
 
 
 def main() -> int:
     options = _options()
-    parts = [options.part] if options.part else _PARTS
+    parts: dict[str, Callable[[], tuple[dict[str, Any], dict[str, bool]]]] = {
+        "comparison": lambda: _compare(options),
+        "one_byte": lambda: one_byte.figures(options.data, options.steps),
+        "crowd": lambda: crowd.figures(options.data, options.peers),
+    }
     report: dict[str, Any] = {}
     holds: dict[str, bool] = {}
-    for part in parts:
-        figures, bounds = (
-            _compare(options)
-            if part == "comparison"
-            else one_byte.figures(options.data, options.steps)
-        )
+    for part in [options.part] if options.part else parts if options.all else _DEFAULT_PARTS:
+        figures, bounds = parts[part]()
         report, holds = report | figures, holds | bounds
     report["bounds_broken"] = [key for key in holds if not holds[key]]
     print(json.dumps(report | processor(), indent=None if options.json else 2), flush=True)
@@ -46,18 +47,21 @@ def main() -> int:
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.methods", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print the JSON object on one line")
-    parser.add_argument("--part", choices=_PARTS, help="run only this part")
+    parser.add_argument("--part", choices=(*_DEFAULT_PARTS, "crowd"), help="run only this part")
     parser.add_argument(
-        "--all", action="store_true", help="tune more, and measure on three other seeds"
+        "--all",
+        action="store_true",
+        help="tune more, measure on three other seeds, and add the crowd",
     )
     parser.add_argument("--plots", type=Path, metavar="DIR", help="write methods.svg here")
     parser.add_argument("--data", type=Path, default=SHAKESPEARE, help="a text of at least 1 MB")
     parser.add_argument("--tokens", type=int, default=500_000, help="of the comparison's runs")
     parser.add_argument("--steps", type=int, default=3200, help="of the run with Just One Byte")
+    parser.add_argument("--peers", type=int, default=256, help="of the crowd")
     options = parser.parse_args()
     if not options.data.exists():
         parser.error("pass a text of at least 1 MB with --data")
-    if options.plots and options.part == "one_byte":
+    if options.plots and options.part not in (None, "comparison"):
         parser.error("--plots needs the part comparison")
     return options
 

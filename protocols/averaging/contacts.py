@@ -56,6 +56,12 @@ class Contacts:
         self.changes += peers != self._only
         self._only = peers
 
+    def surplus(self, joined: Collection[PeerID], group_max: int) -> list[PeerID]:
+        """Return the peers that must miss a round. After `restrict` it has one group, with those first."""
+        first = {self._own, *(self._only or ())}
+        order = sorted(joined, key=lambda peer: (peer not in first, peer))
+        return order[group_max:] if self._only is not None else []
+
     def ignore(self, peers: frozenset[PeerID]) -> None:
         """Neither wait for these peers, nor meet at them, nor put them in our groups."""
         self.changes += peers != self.ignored

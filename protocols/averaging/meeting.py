@@ -231,8 +231,11 @@ class Meetings:
             del self._closed[next(iter(self._closed))]
         spread_s = meeting.last_s - meeting.first_s
         self.learn_spread(key, spread_s)
-        effects: list[Send] = []
-        for peers in draw_groups(meeting.joined, key, version, self.spec.group_max):
+        surplus = self._contacts.surplus(meeting.joined, self.spec.group_max)
+        effects = [Send(peer, Late(key, version, version)) for peer in surplus]
+        for peers in draw_groups(
+            meeting.joined.keys() - surplus, key, version, self.spec.group_max
+        ):
             joins = ((peer, meeting.joined[peer]) for peer in peers)
             members = tuple(Member(peer, j.weight, j.bandwidth, j.note) for peer, j in joins)
             effects += self._form(now_s, what, spread_s, members)

@@ -467,7 +467,7 @@ class Collective:
             self._left = True
             return [Left()]
         if not self.ready and self.progress.settled:
-            self.ready = self._has_data or self._has_final_state
+            self.ready = self._may_start or self._has_final_state
             if not self.ready:
                 self.progress.retry(now_s)
         if self._job is not None:
@@ -480,6 +480,11 @@ class Collective:
             self._stopping.is_over = True
             return [Stopped()]
         return [job] if job is not None else []
+
+    @property
+    def _may_start(self) -> bool:
+        """Whether this peer may train from the state that it has, once it has caught up."""
+        return self._has_data
 
     @property
     def _has_final_state(self) -> bool:

@@ -176,6 +176,10 @@ class PeerProgress:
         return self._state == "idle"
 
     @property
+    def is_fetching(self) -> bool:
+        return self._state == "fetching"
+
+    @property
     def is_behind(self) -> bool:
         """Others have another state of some fragment, by what they said last."""
         return bool(self._behind)

@@ -64,8 +64,8 @@ class CollectiveSpec:
     """A peer that hears that others average a fragment joins at once, if it has trained this share of `local_steps` since
     the last time: so slow machines take part with what they have, and nobody waits for them. 1 has everybody train them all."""
     group_max: Annotated[int, Range(2, 64)] = 64
-    """Peers that average together. More of them than this fall into several groups, and these into several runs: choose it
-    larger than the run will ever be."""
+    """Peers that average together. With a `recipe`, further peers wait in reserve for a seat.
+    Without one they form several groups that train different models, so keep it above the run's size."""
     peers_to_start: Annotated[int, Range(1, 1024)] = 1
     """Nobody trains its first step before it knows so many peers, itself included: those started together begin together."""
     gather_floor_s: Annotated[float, Range(0.0, 600.0)] = 1.0

@@ -12,7 +12,6 @@ import trio
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
-from murmura.protocols.collective.adaptive import AdaptiveCollective
 from murmura.protocols.collective.events import (
     BeginRound,
     CollectiveEvent,
@@ -23,6 +22,7 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.planner import accepted_samples
+from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
@@ -36,7 +36,7 @@ from murmura.swarm.mode import Progress
 
 
 class AdaptivePeer(CollectivePeer):
-    core: AdaptiveCollective
+    core: SampledCollective
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -44,9 +44,9 @@ class AdaptivePeer(CollectivePeer):
         self._throughput = Throughput(self.core.budget.batch)
         self._was_shared = False
 
-    def _new_core(self, **options: Any) -> AdaptiveCollective:
+    def _new_core(self, **options: Any) -> SampledCollective:
         run, spec = self._context.run, self._holder.spec
-        return AdaptiveCollective(
+        return SampledCollective(
             self._context.me, spec, budget_of(run), first_step=run.first_step, **options
         )
 
@@ -59,6 +59,15 @@ class AdaptivePeer(CollectivePeer):
             steps_per_second=recent / core.budget.batch if recent else None,
             speedup=overall if core.finished else self._speedup(recent, shared=self._is_shared),
         )
+        if core.in_reserve:
+            return replace(
+                progress,
+                in_run=True,
+                role="standby",
+                samples_per_second=None,
+                resting=True,
+                waiting_for="a seat in the group (in reserve: the run has more peers than `group_max`)",
+            )
         if until := core.standby_until:
             what = "the final model" if until >= core.budget.steps else f"step {until:,}"
             return replace(

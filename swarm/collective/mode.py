@@ -54,6 +54,9 @@ log = logging.getLogger(__name__)
 _MISSED_MAX: Final = 3
 """Rounds missed in a row; more are a problem that a person should look at."""
 _DISTRUSTED: Final = "the other members reject this node's updates: check it with `murmura doctor`"
+_CROWDED: Final = (
+    "the run has more peers than `group_max` and no recipe: its groups train different models"
+)
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
 
@@ -273,15 +276,17 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             progress,
             in_run=progress.in_run and peer.core.ready,
             resting=peer.core.waits_for_peers > 0,
-            problems=(*progress.problems, *self._missed()),
+            problems=(*progress.problems, *self._round_problems()),
             warnings=(_DISTRUSTED,)
             if peer.screening and peer.screening.trust.is_distrusted
             else (),
         )
         return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
 
-    def _missed(self) -> Iterator[str]:
-        """Yield a problem if several rounds in a row were missed."""
+    def _round_problems(self) -> Iterator[str]:
+        """Yield a problem if several rounds in a row were missed, or the run has outgrown one group."""
+        if not self._spec.recipe and len(self._claims) >= self._spec.group_max:
+            yield _CROWDED
         missed = self._peer.core.missed_in_row if self._peer is not None else 0
         if missed > _MISSED_MAX:
             yield f"the last {missed} rounds were missed"

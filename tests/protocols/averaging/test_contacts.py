@@ -98,3 +98,11 @@ def test_the_spread_between_peers_falls_by_what_random_groups_give() -> None:
 def variance(values: dict[PeerID, float]) -> float:
     mean = sum(values.values()) / len(values)
     return sum((value - mean) ** 2 for value in values.values())
+
+
+def test_a_restricted_round_has_one_group_with_the_expected_peers_first() -> None:
+    everybody = peers(7)
+    contacts = Contacts(everybody[6])
+    assert not contacts.surplus(everybody, 3)
+    contacts.restrict(frozenset(everybody[4:6]))
+    assert set(contacts.surplus(everybody, 3)) == set(everybody[:4])

@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from murmura.protocols.collective.adaptive import AdaptiveCollective
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     AdoptState,
@@ -42,6 +41,7 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.recipe import RECIPES, Budget
+from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import (
@@ -132,7 +132,7 @@ class World:
         step: int = 0, fragments: list[Fragment] | None = None, work: list[Counter[PeerID]] | None = None,
     ) -> Node:  # fmt: skip
         who = peer(number)
-        core = (AdaptiveCollective if self.budget else Collective)(
+        core = (SampledCollective if self.budget else Collective)(
             who, self.spec, self.budget or self.schedule,
             rng=random.Random(self._rng.random()), founds=founds, kept=fragments is not None,
             step=step, fragments=fragments, halts=True,
@@ -282,7 +282,7 @@ class World:
         group = self.groups.setdefault(key, Group())
         if who in group.cancelled:
             return
-        if group.closed:
+        if group.closed or (self.budget and len(group.members) >= self.spec.group_max):
             self.feed(who, RoundMissed(self.now_s, index, version))
             return
         group.members[who] = wanted.weight

@@ -1,0 +1,15 @@
+"""More real peers than one group holds. tests/sim/collective/test_reserve.py has the faults."""
+
+import pytest
+
+from benchmarks.methods.crowd import under_churn
+from tests.attacks.small_run import small_run
+
+pytestmark = pytest.mark.trio
+
+
+def test_all_peers_end_with_one_model_while_seats_change_hands(tmp_path):
+    found = under_churn(small_run(tmp_path, steps=80, group_max=3), peers=9, kills=2)
+    assert found["final_models"] == 1
+    assert found["peers_that_trained"] == 3 + 2
+    assert found["loss"] < 1.5
