@@ -1,8 +1,8 @@
-"""Who may take part, and where the peers that want one round meet.
+"""The peers that may take part, and the rendezvous peer ("meeting place") of each round.
 
-A round has a meeting place: a peer that keeps the list of who has come, and makes the groups. It is the first of all live
-peers in an order that is hashed anew for each round, so no peer has that work for long and none can choose to have it. It
-need not want the round itself: a place that first had to be ready would hold up everybody else.
+The rendezvous peer collects the joins and forms the groups. It is the first live peer in an order that
+is hashed for each round, so the role rotates and nobody can choose it. It need not be ready for the
+round itself, which would hold up the others.
 """
 
 from __future__ import annotations
@@ -55,6 +55,12 @@ class Contacts:
         """Count only these as live."""
         self.changes += peers != self._only
         self._only = peers
+
+    def surplus(self, joined: Collection[PeerID], group_max: int) -> list[PeerID]:
+        """Return the peers that must miss a round. After `restrict` it has one group, with those first."""
+        first = {self._own, *(self._only or ())}
+        order = sorted(joined, key=lambda peer: (peer not in first, peer))
+        return order[group_max:] if self._only is not None else []
 
     def ignore(self, peers: frozenset[PeerID]) -> None:
         """Neither wait for these peers, nor meet at them, nor put them in our groups."""

@@ -1,4 +1,4 @@
-"""Where the others are: asked by a newcomer, and by whoever has reason to doubt that it is where they are.
+"""Catching up: a joining or lagging peer polls the members' status and fetches their outer state.
 
 | state | what happens |
 |---|---|
@@ -87,6 +87,8 @@ class PeerProgress:
         """Our own state is one to keep."""
         self._asked: set[PeerID] = set()
         self._answers: dict[PeerID, PeerStatus] = {}
+        self.alongside: set[PeerID] = set()
+        """Members whose answers to this poll were left out, because they train in step with us."""
         self._donors: dict[int, list[PeerID]] = {}
         """Of the fragments that we are after, whom to ask next."""
         self._holders: dict[int, tuple[PeerID, ...]] = {}
@@ -174,6 +176,10 @@ class PeerProgress:
         return self._state == "idle"
 
     @property
+    def is_fetching(self) -> bool:
+        return self._state == "fetching"
+
+    @property
     def is_behind(self) -> bool:
         """Others have another state of some fragment, by what they said last."""
         return bool(self._behind)
@@ -206,6 +212,7 @@ class PeerProgress:
         self._state = "asking"
         self.since_s = min(self.since_s, now_s)
         self._answers.clear()
+        self.alongside.clear()
         known = [peer for peer in contacts if self._is_known(peer)]
         among = known if len(known) >= KNOWN_MIN else contacts
         asked = self._rng.sample(list(among), min(ASKED_MAX, len(among)))
@@ -227,7 +234,9 @@ class PeerProgress:
         self.rounds.clear()
         for index, own in enumerate(mine):
             found = {peer: status.fragments[index] for peer, status in said.items()}
-            verdict = judge(self._own, own, found, counts=self._counts)
+            verdict = judge(
+                self._own, own, found, counts=self._counts, alongside=len(self.alongside)
+            )
             if verdict is None:
                 waiting = [s.round for s in found.values() if s.lines[0] == own.lines[0]]
                 if any(waiting):
@@ -272,8 +281,8 @@ class PeerProgress:
             if donors:
                 self._fetching = index
                 donor = donors.pop()
-                others = [peer for peer in self._holders[index] if peer != donor]
-                return [FetchState(donor, index, tuple(others[:WITNESSES_MAX]))]
+                others = tuple(peer for peer in self._holders[index] if peer != donor)
+                return [FetchState(donor, index, others[:WITNESSES_MAX], self._lines[index][0])]
         self._donors.clear()
         if self._fetched:
             return []  # they are adopted first

@@ -1,8 +1,8 @@
-"""Whose outer state to take: what members say of theirs, compared with our own.
+"""Chooses the outer state to adopt, by comparing the members' lineage hashes with our own.
 
-Members of a round always end with the same state. Who missed one finds others ahead of it on its own line, and follows; two
-sides that averaged apart have different lines, and the smaller one gives way. Nobody follows one member against several
-others that say the same as we do: a single liar moves nobody where three are honest.
+A peer that missed a round finds the others ahead on its own lineage, and follows them. After a
+partition the lineages differ, and the smaller side adopts the larger one's state. A single
+Byzantine member cannot outvote several that agree with us.
 """
 
 from __future__ import annotations
@@ -31,18 +31,20 @@ def judge(
     found: Mapping[PeerID, FragmentStatus],
     *,
     counts: bool,
+    alongside: int = 0,
 ) -> Verdict | None:
     """Say whose outer state of one fragment to take, or None to keep ours.
 
     Args:
       found: what members said.
       counts: whether our own state is one to keep; a newcomer's is not.
+      alongside: further members that are within a round of us, and so vote for our state.
     """
     line = mine.lines[0]
     same = [peer for peer, status in found.items() if status.lines[0] == line]
     ahead = {p: s for p, s in found.items() if line in s.lines[1:]}
     others = {p: s for p, s in found.items() if s.lines[0] != line and p not in ahead}
-    votes = len(same) + int(counts)
+    votes = len(same) + int(counts) + alongside
     if ahead and len(ahead) >= votes:
         return _most_common(ahead)
     if not others:

@@ -1,10 +1,10 @@
-"""Group averaging over the network: `Averager` finds others that want the same round, and averages a vector with them.
+"""Fault-tolerant all-reduce: `Averager` forms a group for a round, and averages a vector within it.
 
-The decisions are those of `protocols.averaging`; this shell holds the vectors. The event loop never waits for torch: numbers are
-encoded, summed and hashed on the codec thread.
+`protocols.averaging` makes the decisions, and this shell holds the vectors. Encoding, summing and
+hashing run on the codec thread, so the event loop never waits for torch.
 
-    members' messages --> Averaging --effects--> an exchange, or fetching a mean (swarm.averaging.exchange)
-                          Averaging --effects--> casts, and the answer to whoever waits for the average
+    members' messages --> Averaging --effects--> an exchange, or a fetch of the mean (`exchange`)
+                          Averaging --effects--> messages, and the result for the caller of `average`
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from murmura.protocols.core import (
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means
+from murmura.swarm.averaging.codecs import CODECS, BlockCodec, Codec, codec_of_means
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
@@ -78,55 +78,55 @@ from murmura.swarm.hosting.finite import is_finite
 log = logging.getLogger(__name__)
 
 CHUNK_ELEMENTS: Final = 1 << 19
-"""Numbers in one call: 2 MB of float32, some milliseconds on a fast line, so that summing overlaps sending."""
+"""Elements per call: 2 MB of float32, small enough that summing overlaps with sending."""
 _ALL_HOLD_SHARE: Final = 0.1
 """Of a round's time, to wait until the others hold the mean, too: a copy takes about as long."""
 _DIAL_S: Final = 10.0
 _SLOW_BYTES_PER_S: Final = 1 << 17
-"""Of a line. Nobody knows what an exchange takes before the first, in which members behind routers still find each other."""
+"""The bandwidth assumed for the first exchange, which includes connecting through NATs."""
 _NOT_BEGUN_S: Final = 15.0
-"""How long a member's numbers are held for an exchange that has not begun here."""
+"""How long a member's chunk is held for an exchange that has not started here."""
 
 
 class RoundAbortedError(Exception):
-    """Nothing was averaged, and nothing has changed.
+    """The round produced no mean, and nothing has changed.
 
     Attributes:
-      newest: the version at which most others are, as far as is known.
-      begun: our vector may count for others all the same; this version cannot be wanted again.
+      newest: the version that most other peers are known to have.
+      begun: other peers may still count our vector, so this version cannot be requested again.
     """
 
     def __init__(self, reason: str, *, newest: int, begun: bool) -> None:
-        super().__init__(f"the round was given up: {reason}")
+        super().__init__(f"the round was aborted: {reason}")
         self.reason = reason
         self.newest = newest
         self.begun = begun
 
 
 class NotFiniteError(RoundAbortedError):
-    """What should be averaged has values that are infinite or NaN."""
+    """The vector has infinite or NaN values."""
 
     def __init__(self, version: int) -> None:
-        super().__init__("our own numbers are not finite", newest=version, begun=False)
+        super().__init__("the local vector is not finite", newest=version, begun=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Averaged:
-    """What a round came to: the same for all that finish it."""
+    """The result of a round, which is identical at all members that finish it."""
 
     mean: Tensor
     """(n,) float32, the caller's own. Empty if `encoded` holds it."""
     encoded: EncodedVector | None = None
     group: tuple[PeerID, ...]
-    """Whose vectors are in it, in PeerID order."""
+    """The members whose vectors are in the mean, in PeerID order."""
     weights: tuple[float, ...]
-    """Theirs."""
+    """Their weights."""
     left_out: tuple[PeerID, ...]
     """Members of the group whose vectors are not."""
     attempts: int
     bytes_sent: int
     bytes_received: int
-    """Of the vectors' numbers, by this node, in all attempts."""
+    """This node's payload in all attempts, without framing."""
     seconds: Phases
     notes: tuple[bytes, ...] = ()
     """Of the group, in its order."""
@@ -149,8 +149,9 @@ class Averaged:
 
 @dataclass(slots=True)
 class _Wanted:
-    """One round that somebody here waits for."""
+    """A round that a local caller is waiting for."""
 
+    tools: Tools
     vector: Tensor
     version: int
     weight: float
@@ -190,6 +191,8 @@ class Averager:
       bounded: shards have a maximum size, and clipping keeps the weights of `bounding`. The same at
         all peers, so it is off in runs that earlier releases can join.
       combine: replaces the mean of a chunk, unless it returns None.
+      gathers: all-gather instead: the "mean" is the concatenation of the members' vectors, and
+        stays encoded. Needs a codec that is not direct, and no notary.
     """
 
     def __init__(
@@ -210,6 +213,7 @@ class Averager:
         compact: bool = False,
         bounded: bool = False,
         combine: Combine | None = None,
+        gathers: bool = False,
     ) -> None:
         spec = spec or AveragingSpec()
         self.core = Averaging(me, spec, rng=rng, bandwidth_max=bandwidth_max)
@@ -227,6 +231,7 @@ class Averager:
             compact,
             bounded,
             combine,
+            gathers,
         )
         self._bounds: dict[str, Callable[[Sequence[Member]], Inputs]] = {}
         self._wanted: dict[str, _Wanted] = {}
@@ -261,7 +266,7 @@ class Averager:
         return wire if notary is None else {**wire, **notary.wire(self.limits)}
 
     def found(self, peers: Sequence[PeerID]) -> None:
-        """Take what the directory says: these may take part."""
+        """Update the peers that may take part, as listed in the DHT."""
         self._driver.feed(ContactsFound(trio.current_time(), tuple(peers)))
 
     def expect(self, gathering: Gathering) -> None:
@@ -302,6 +307,7 @@ class Averager:
         common: bytes = b"",
         spare: Tensor | None = None,
         note: bytes = b"",
+        codec: BlockCodec | None = None,
     ) -> Averaged:
         """Average a vector with the others that want the same round; one at a time for a key.
 
@@ -314,20 +320,21 @@ class Averager:
           spare: (n,) float32 that nobody uses, such as an earlier mean: the new one may be put there, which saves making memory
             for it in each round.
           note: delivered to the whole group, in `Averaged.notes`.
+          codec: replaces the averager's own `BlockCodec` in this round.
         Raises:
           RoundAbortedError: nothing was averaged, and nothing changed.
           NotFiniteError: the vector has gone non-finite; it was sent to nobody.
         """
         if str(vector.dtype) != "torch.float32" or vector.dim() != 1:
-            raise LocalProtocolError("what is averaged is a vector of float32")
+            raise LocalProtocolError("only a float32 vector can be averaged")
         if key in self._wanted:
-            raise LocalProtocolError(f"a round of {key} is wanted here already")
-        tools = self._tools
+            raise LocalProtocolError(f"a round of {key} is already in progress")
+        tools = replace(self._tools, codec=codec) if codec else self._tools
         if not await tools.codec_thread.run_own(lambda: all(map(is_finite, spool.blocks(vector)))):
             raise NotFiniteError(version)
         layout = layout_of(vector.numel(), tools.codec, tools.chunk_elements, common=common)
         wanted = self._wanted[key] = _Wanted(
-            vector.detach(), version, weight, self._usable(spare, vector)
+            tools, vector.detach(), version, weight, self._usable(spare, vector)
         )
         try:
             now_s = trio.current_time()
@@ -368,7 +375,7 @@ class Averager:
         if spare is None or spare.data_ptr() in served or self._tools.notary is not None:
             return self._tools.memory_for_mean(len(vector))
         if (spare.shape, spare.dtype) != (vector.shape, vector.dtype) or not spare.is_contiguous():
-            raise LocalProtocolError("spare memory is a vector like the one that is averaged")
+            raise LocalProtocolError("spare memory must match the averaged vector")
         return spare
 
     async def _owned(self, result: Averaged, wanted: _Wanted) -> Averaged:
@@ -455,7 +462,7 @@ class Averager:
             values = self._tools.memory_for_mean(len(wanted.vector))
         inputs = self._bounds[effect.key](effect.members) if effect.key in self._bounds else None
         exchange = Exchange(
-            self._tools,
+            wanted.tools,
             self._me,
             effect,
             wanted.vector,
@@ -482,7 +489,7 @@ class Averager:
         if self._tools.notary is not None and not effect.decided:
             own = OwnUpdate(wanted.vector, wanted.weight, effect.members)
         try:
-            mean = await fetch_mean(self._tools, effect, len(wanted.vector), held.count, own)
+            mean = await fetch_mean(wanted.tools, effect, len(wanted.vector), held.count, own)
         except ExchangeFailedError as error:
             log.info("mean not fetched: key=%s version=%d %s", effect.key, effect.version, error)
             self._failed(effect, error.peer)
@@ -537,7 +544,7 @@ class Averager:
 
     def _abort(self, effect: RoundAborted) -> None:
         log.info(
-            "round given up: key=%s version=%d reason=%s", effect.key, effect.version, effect.reason
+            "round aborted: key=%s version=%d reason=%s", effect.key, effect.version, effect.reason
         )
         self._give_up(effect.key, effect.version)
         wanted = self._wanted[effect.key]
@@ -590,12 +597,12 @@ class Averager:
                 if exchange is not None and exchange.effect.exchange == call.exchange:
                     return exchange
                 if exchange is not None and exchange.effect.exchange > call.exchange:
-                    raise Refusal("overtaken", "this round goes on with another attempt")
+                    raise Refusal("overtaken", "this round has moved to a later attempt")
                 gone = held.given_up if held is not None else not self.core.knows(call.round_id)
                 if gone:
-                    raise Refusal("not-here", "this peer is in no such round")
+                    raise Refusal("not-here", "this peer is not in that round")
                 await self._changed.wait()
-        raise Refusal("busy", "this exchange has not begun here")
+        raise Refusal("busy", "this exchange has not started here")
 
     def _chunk_of_mean(self, call: MeanCall) -> Answer:
         held = self._held.get(call.round_id)

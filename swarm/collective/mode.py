@@ -1,4 +1,4 @@
-"""A collective run as a mode: finds the data, the members and the state to begin with, and says how it goes."""
+"""The `collective` mode: opens the data and the model, runs the peer, checkpoints and reports status."""
 
 from __future__ import annotations
 
@@ -32,11 +32,12 @@ from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
 from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.one_byte_holder import OneByteHolder
 from murmura.swarm.collective.own_data import OwnDataPeer
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.resources import Resources
@@ -53,6 +54,9 @@ log = logging.getLogger(__name__)
 _MISSED_MAX: Final = 3
 """Rounds missed in a row; more are a problem that a person should look at."""
 _DISTRUSTED: Final = "the other members reject this node's updates: check it with `murmura doctor`"
+_CROWDED: Final = (
+    "the run has more peers than `group_max` and no recipe: its groups train different models"
+)
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
 
@@ -62,14 +66,14 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     name = MODE
     TENSORS_MAX = 2
     FORGET_S = 30.0
-    """A look that finds nobody may have met a slow directory. Who takes itself for alone goes on by itself, on a line of its own."""
+    """An empty DHT lookup may just be slow, and a peer that believes it is alone forks the run."""
 
     def __init__(self, context: RunContext) -> None:
         super().__init__(context)
         self._spec = context.run.settings(CollectiveSpec)
         self._steps_trained = 0
         self._own: OwnModel | None = None
-        """What this peer has learned since the last average, for its next life; None where nobody could use it."""
+        """Checkpoints of the local model, with its steps since the last round. None if unusable."""
 
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
         """All peers begin with the same parameters."""
@@ -84,7 +88,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             learner = self._build_learner(task, batches, self._run.seed, device, room_bytes)
             if self._run.security.verify:
                 return VerifiedHolder(learner, self._spec, self._run, task, self._context.me)
-            return Holder(learner, self._spec, folder=self._context.folder, room_bytes=room_bytes)
+            return new_holder(
+                learner, self._run, self._context.me, self._context.folder, room_bytes
+            )
 
         holder = await compute.run_own(build)
         if (quota := holder.learner.quota) is not None:
@@ -96,12 +102,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             holder.step = step
 
         await self._begin_from_start(resources, holder.live, load, wanted=not resumed)
-        if not isinstance(holder, VerifiedHolder):  # there nobody could recompute it
+        # Nobody could recompute a verified run's local model, and a zeroth-order run has none.
+        if not (isinstance(holder, VerifiedHolder) or self._spec.is_zeroth_order):
             await self._resume_own(holder, resources)
         return holder
 
     async def _resume_own(self, holder: Holder, resources: Resources) -> None:
-        """Go on with what was learned since the average that is behind the outer state."""
+        """Load the local model that belongs to the loaded outer state, if there is one."""
         context, training = self._context, self._run.training
         self._own = OwnModel(
             context.keeper,
@@ -114,7 +121,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             schedule = Schedule(len(holder.fragments), self._spec.local_steps, training.steps)
             settled = self._own.loaded.settled
             await resources.compute.run_own(
-                functools.partial(holder.goes_on, schedule, self._run.first_step, settled=settled)
+                functools.partial(
+                    holder.resume_local, schedule, self._run.first_step, settled=settled
+                )
             )
             self._kept = True
         self._own.new_epoch()
@@ -179,7 +188,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         )
 
     def _steps_min(self, version: int) -> float:
-        """Return what everybody has trained who joins an average of this version; to the last ones some come with nothing."""
+        """Return the fewest local steps with which a peer may join this round; none for a final round."""
         is_last = version >= self._run.training.steps
         return 0.0 if is_last else self._spec.early_share * self._spec.local_steps
 
@@ -191,7 +200,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         return isinstance(self._model, VerifiedHolder) and self._model.is_judge(peer)
 
     def _bandwidth(self) -> float:
-        """Return what we say of our line: half of the others' where all that comes to us goes through them."""
+        """Return the bandwidth that this peer states, which is lower if it is relayed."""
         relayed = self._context.is_relayed(self._context.me)
         return DIRECT_BYTES_PER_S / (RELAYED_FACTOR if relayed else 1.0)
 
@@ -216,14 +225,14 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         await self._averaged(resources, last=True)
 
     def _stopped(self) -> None:
-        """The last average is done of a peer that stops before the run does: a script's, see `swarm.collective.script`."""
+        """Called after the last round of a script that stops early; see `swarm.collective.script`."""
 
     @property
     def _is_over(self) -> bool:
         return (self._step or 0) >= self._run.training.steps
 
     async def _resume(self, holder: Holder, resources: Resources) -> bool:
-        """Go on from the newest checkpoint that can be used; return whether there is one."""
+        """Load the newest usable checkpoint, and return whether there was one."""
         keeper = self._context.keeper
         found = await keeper.scan(self._run.training.steps + LAST_ROUNDS_MAX)
         _, own = await resources.compute.run_own(holder.live)
@@ -238,7 +247,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             await resources.compute.run_own(holder.load, tensors, histories)
             holder.recall(unpack_untrusted(manifest.note_bytes))
             holder.step = min(holder.version, self._run.training.steps)
-            log.info("goes on from its checkpoint: step=%d", holder.step)
+            log.info("resuming from a checkpoint: step=%d", holder.step)
             return True
         return False
 
@@ -249,7 +258,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         note = encode_message(PeerStatus(holder.step, fragments)) | holder.note()
         return PartFacts(data_position=holder.step, note=bytes(msgpack.packb(note)))
 
-    # --- how it goes ---
+    # --- status ---
 
     def _trained(self, trained: TrainedBatch) -> None:
         self._steps_trained += trained.finite
@@ -267,15 +276,17 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             progress,
             in_run=progress.in_run and peer.core.ready,
             resting=peer.core.waits_for_peers > 0,
-            problems=(*progress.problems, *self._missed()),
+            problems=(*progress.problems, *self._round_problems()),
             warnings=(_DISTRUSTED,)
             if peer.screening and peer.screening.trust.is_distrusted
             else (),
         )
         return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
 
-    def _missed(self) -> Iterator[str]:
-        """Say it when nothing has been averaged for some rounds."""
+    def _round_problems(self) -> Iterator[str]:
+        """Yield a problem if several rounds in a row were missed, or the run has outgrown one group."""
+        if not self._spec.recipe and len(self._claims) >= self._spec.group_max:
+            yield _CROWDED
         missed = self._peer.core.missed_in_row if self._peer is not None else 0
         if missed > _MISSED_MAX:
             yield f"the last {missed} rounds were missed"
@@ -289,7 +300,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         if core.starting:
             return "a member's outer parameters"
         if core.waits_for_peers:
-            return f"{core.waits_for_peers} more peers to begin with"
+            return f"{core.waits_for_peers} more peers before starting"
         return "the mean of a round" if core.waiting_for_mean else None
 
     def detail(self) -> dict[str, Any]:
@@ -312,6 +323,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),
+            "payload_bytes_per_step": round(peer.payload_bytes / max(1, self._steps_trained), 1),
+            "rounds_replayed": peer.replay.rounds_replayed if peer.replay else 0,
             "rounds": core.rounds,
             "rounds_missed": core.missed,
             "rounds_missed_in_row": core.missed_in_row,
@@ -344,7 +357,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return ()
         if self._peer is not None and self._peer.divergence.halted:
             return ()  # it has been rolled back to the outer parameters
-        # Whoever has left in good order has nothing in a round.
+        # After a graceful exit, no outer gradient is in flight.
         note = OwnNote(base=holder.base, alone=holder.is_alone, settled=self._left.is_set())
 
         def matches(stored: bytes) -> bool:
@@ -372,16 +385,30 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         )
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Write the outer parameters: what all peers have learned together. Of a peer that is alone, its own."""
+        """Write the outer parameters, or the local ones if this peer trains alone."""
         if options.get("best"):
             return await self._write_best(path, options)
         peer, holder = self._peer, self._model
         if peer is None or holder is None or not peer.core.ready:
-            raise ExportRefusedError("this node has not begun to train yet")
+            raise ExportRefusedError("this node has not started training yet")
 
         step, parameters = await peer.on_model(holder.best)
         tensors = SpooledTensors(holder.learner.hosted.layout.views(parameters))
         return await self._write(path, lambda: tensors, options, step=step)
+
+
+def new_holder(
+    learner: Learner,
+    run: RunSpec,
+    me: PeerID,
+    folder: Path | None = None,
+    room_bytes: int | None = None,
+) -> Holder:
+    """Return the holder of a run that is not verified."""
+    spec = run.settings(CollectiveSpec)
+    if spec.is_zeroth_order:
+        return OneByteHolder(learner, run, me, folder)
+    return Holder(learner, spec, folder=folder, room_bytes=room_bytes)
 
 
 def peer_class(holder: Holder) -> type[CollectivePeer]:
@@ -397,6 +424,7 @@ def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:
         "spec": spec.averaging,
         "codec": method.codec or spec.codec,
         "combine": method.combine,
+        "gathers": spec.is_zeroth_order,
         "clips": spec.aggregate == "clip",
         "bandwidth_max": DIRECT_BYTES_PER_S,
         "compact": True,
@@ -405,7 +433,7 @@ def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:
 
 
 def histories_of(note: bytes, fragments: int) -> list[History] | None:
-    """Read what a checkpoint says of its fragments' histories; None where it says nothing of so many."""
+    """Read the fragments' histories from a checkpoint's note. None if they do not fit the run."""
     try:
         plain = unpack_untrusted(note)
         if isinstance(plain, dict):  # the rest is for `Holder.recall`

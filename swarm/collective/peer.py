@@ -1,8 +1,8 @@
-"""One peer of a collective run on the wire: feeds the core, and does what it decides. Nothing here decides.
+"""The shell of a collective peer: it feeds events to the core and executes the core's effects.
 
-Collective --effects--> compute thread (steps, outer gradients, means applied)
-           --effects--> the averager, one round for each fragment that is due
-           --effects--> members (where they are, their outer states)
+Collective --effects--> compute thread (inner steps, outer gradients, outer steps)
+           --effects--> the averager (one all-reduce for each fragment that is due)
+           --effects--> members (their status and outer state)
 """
 
 from __future__ import annotations
@@ -75,8 +75,9 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.averaging.exchange import AVERAGING_SERVICE
+from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, Chunk
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
@@ -104,15 +105,15 @@ _COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE)
 
 @dataclass(slots=True, kw_only=True)
 class CollectiveHooks(Hooks):
-    """What the mode around a peer wants to hear of besides."""
+    """Callbacks to the mode that runs the peer."""
 
     trained: Callable[[TrainedBatch], None]
     stepped: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
-    """A local step is done, and the next one has not begun. May wait, for the compute thread only."""
+    """Called between local steps. May wait, but only for the compute thread."""
     averaged: Callable[[], Awaitable[None]]
-    """The outer state has changed. Likewise."""
+    """Called when the outer state has changed. May wait, but only for the compute thread."""
     finished: Callable[[], Awaitable[None]]
-    """All is trained and averaged: the outer state is the run's outcome. May wait."""
+    """Called when the outer state is the run's final model. May wait."""
     stopped: Callable[[], None] = lambda: None
 
 
@@ -120,7 +121,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     """The shell of `protocols.collective.collective`.
 
     Args:
-      kept: go on from what the holder has, instead of the initial parameters.
+      kept: resume from the holder's state, instead of the initial parameters.
     """
 
     SERVICE = COLLECTIVE_SERVICE
@@ -155,7 +156,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             rng=random.Random(context.rng.getrandbits(64)),
             founds=founds,
             kept=kept,
-            verified=run.security.verify,
+            verified=run.security.verify or holder.spec.is_zeroth_order,
             halts=run_batch is None,
             has_data=has_data,
             is_known=holder.is_used,
@@ -164,16 +165,16 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         )
         self.divergence = self.core.divergence
         self._means: dict[int, Vector] = {}
-        """By fragment: here, and not applied yet."""
+        """By fragment: means that have arrived and are not applied yet."""
         self._groups: dict[int, tuple[bytes, ...]] = {}
-        """Of these means."""
+        """The members whose outer gradients are in those means."""
         self._weights: dict[PeerID, float] = {}
         """In the newest mean of fragment 0. Every fragment covers the same steps."""
-        self._handed_in = {index: vector for index, (_, vector) in holder.unsure.items()}
-        """By fragment: our outer gradient in the round that it is in, or was in last if that was missed."""
-        holder.unsure = {}
+        self._submitted = {index: vector for index, (_, vector) in holder.maybe_submitted.items()}
+        """By fragment: our proposal in the current round, or in the last one if it was missed."""
+        holder.maybe_submitted = {}
         self._rounds: dict[tuple[int, int], trio.CancelScope] = {}
-        """On their way, by fragment and version."""
+        """Rounds in flight, by fragment and version."""
         self._fetched: dict[int, tuple[dict[str, Tensor], History]] = {}
         self._outer_lock = trio.Lock()
         """Held while the outer state changes or is copied. Local steps do not need it."""
@@ -183,10 +184,13 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
-        codec = holder.outer.codec
-        self.replay = Replay(resources, holder, codec, run.training.steps) if codec else None
-        self._past: dict[int, Averaged] = {}
-        """By fragment: the round to keep for replay once it is applied."""
+        self.replay = Replay(resources, holder, run.training.steps) if holder.outer.codec else None
+        self._codecs: dict[int, BlockCodec | None] = {}
+        """By fragment: the outer method's codec in the current round."""
+        self._past: dict[int, tuple[tuple[slice, ...], tuple[Chunk, ...]]] = {}
+        """By fragment: the shards and chunks of a mean, to keep for replay once it is applied."""
+        self.payload_bytes = 0
+        """Encoded values sent and received in finished rounds, without protocol messages."""
         self._found: tuple[PeerID, ...] = ()
         self.screening: Screening | None = None
         """None in a verified run, whose members recompute each other's work instead."""
@@ -232,7 +236,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return {**self._averager.wire(), **own}
 
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None:
-        """These are in the run, by the directory."""
+        """Update the run's members, as listed in the DHT."""
         self._found, suspended = peers, self._suspended
         if self.screening:
             self.screening.trust.found(peers)
@@ -245,7 +249,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         return self.screening.suspended if self.screening else frozenset()
 
     def stop(self) -> None:
-        """Have no further step trained, and be in a last average; `hooks.stopped` is called then."""
+        """Stop training and join one last round. `hooks.stopped` is called afterwards."""
         self._driver.feed(StopWanted(trio.current_time()))
 
     @property
@@ -255,7 +259,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     @property
     def bytes_exchanged(self) -> int:
-        """By calls of ours, in both directions: of averaging, and of finding out where others are."""
+        """Bytes sent and received in this peer's own calls for averaging, status and votes."""
         services = self._caller.statistics().services
         counted = [services[name] for name in _COUNTED if name in services]
         return sum(traffic.bytes_sent + traffic.bytes_received for traffic in counted)
@@ -305,7 +309,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _train(self, wanted: TrainStep) -> None:
         trained, evaluation = await self._run_batch(
-            functools.partial(self._train_and_look, wanted.step)
+            functools.partial(self._train_and_evaluate, wanted.step)
         )
         self._hooks.trained(trained)
         if trained.finite:
@@ -314,12 +318,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._hooks.evaluated(evaluation)
         self._driver.feed(Trained(trio.current_time(), trained.finite))
 
-    def _train_and_look(self, step: int) -> tuple[TrainedBatch, Evaluation | None]:
+    def _train_and_evaluate(self, step: int) -> tuple[TrainedBatch, Evaluation | None]:
         """On the compute thread."""
         started_s = time.perf_counter()
         trained = self._holder.train(step)
         self._holder.training_seconds += time.perf_counter() - started_s
-        return trained, self._holder.evaluate(self._retain) if self._is_look_due() else None
+        return trained, self._holder.evaluate(self._retain) if self._is_evaluation_due() else None
 
     def _retain(self, version: int, loss: float, parameters: Tensor) -> None:
         # The version is 0 until the first round, and passes the end if the last round is retried.
@@ -327,7 +331,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         step = min(max(version, run.first_step), run.training.steps)
         self._hooks.retain(Validation(step, loss), parameters)
 
-    def _is_look_due(self) -> bool:
+    def _is_evaluation_due(self) -> bool:
         """Tell whether a multiple of `evaluate_every` has been reached, or jumped over."""
         every, step = self._evaluate_every, self._holder.learner.trained
         due = bool(every) and step // every > self._evaluated_at // every
@@ -348,33 +352,39 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         nobody = not self._averager.core.contacts.live(now_s())
         alone = wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE)
         self._past.pop(fragment, None)
+        holder = self._holder
         try:
-            vector = await self._compute.run_own(
-                lambda: self._holder.propose(fragment, alone=alone)
+            vector, codec = await self._compute.run_own(
+                lambda: (holder.propose(fragment, alone=alone), holder.outer.codec_of(fragment))
             )
         except NonFiniteError:
             self._driver.feed(RoundBegun(now_s(), fragment, finite=False))
             return
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
         if alone:
+            if codec and holder.spec.is_zeroth_order:  # encoding its proposals loses nothing
+                chunk = await self._codec.run_own(codec.encode, vector)
+                self._past[fragment] = (slice(0, len(vector)),), (chunk,)
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
-        self._handed_in[fragment] = vector
+        self._submitted[fragment], self._codecs[fragment] = vector, codec
         result = await self._averaged(wanted, vector)
         if isinstance(result, RoundMissed):
             self._driver.feed(result)
         else:
             if self.replay:
-                self._past[fragment] = result
+                self._past[fragment] = result.shards, result.chunks
+            self.payload_bytes += result.bytes_sent + result.bytes_received
             self._arrived(wanted, result.vector, result.group, result.notes, result.weights)
 
     async def _averaged(self, wanted: BeginRound, vector: Tensor) -> Averaged | RoundMissed:
         """Average with others, unless the round fails, is cancelled or has its mean rejected."""
         place = wanted.fragment, wanted.version
         average = functools.partial(self._average, wanted, vector)
-        samples = self.core.fragments[wanted.fragment].handed_in * self._context.run.training.batch
+        samples = self.core.fragments[wanted.fragment].submitted * self._context.run.training.batch
         try:
-            if self.screening is None:
+            # The tests need a dense mean. Slopes are bounded by their normalization instead.
+            if self.screening is None or self._holder.spec.is_zeroth_order:
                 return await average()
             return await self.screening.screened(
                 wanted, vector, average,
@@ -399,6 +409,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 return await self._averager.average(
                     f"{OUTER}/{wanted.fragment}", wanted.version, vector,
                     self._holder.weight(wanted.weight), common=wanted.line, note=wanted.note,
+                    codec=self._codecs[wanted.fragment],
                 )  # fmt: skip
         raise RoundAbortedError("it was cancelled", newest=wanted.version, begun=begun)
 
@@ -428,7 +439,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     async def _apply(self, wanted: ApplyMean) -> None:
         fragment = wanted.fragment
         history = History(wanted.version, wanted.lines, self._groups.pop(fragment), wanted.plan)
-        self._handed_in.pop(fragment, None)
+        self._submitted.pop(fragment, None)
         mean = self._means.pop(fragment)
         finite = True
         try:
@@ -444,11 +455,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 )
             )
         except NonFiniteError:
-            log.warning("a mean is of no use: the outer step would not be finite")
+            log.warning("mean discarded: the outer step would not be finite")
             finite = False
         del mean  # the next step need not share the memory with it
         if finite and self.replay and fragment in self._past:
-            await self.replay.record(fragment, history, wanted.rates, self._past.pop(fragment))
+            await self.replay.record(fragment, history, wanted.rates, *self._past.pop(fragment))
         if finite and fragment == 0:
             self._context.contributions.accept(wanted.version, self._accepted_samples())
         self._driver.feed(MeanApplied(trio.current_time(), fragment, finite))
@@ -479,14 +490,16 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _adopt(self, fragment: int, counted: bool) -> None:
         state, history = self._fetched.pop(fragment)
-        handed_in = self._handed_in.pop(fragment, None) if counted else None
+        submitted = self._submitted.pop(fragment, None) if counted else None
         finite = True
         try:
             await self._change_outer(
-                functools.partial(self._holder.adopt, fragment, state, history, counted=handed_in)
+                functools.partial(self._holder.adopt, fragment, state, history, counted=submitted)
             )
             if self.screening and self.screening.trust.is_distrusted:  # nobody will take our work
                 await self._compute.run_own(self._holder.take_outer, fragment)
+            if self.replay:
+                self.replay.adopted(fragment)
             self._snapshots = self._new_snapshots()  # versions may come again on another line
         except NonFiniteError:
             finite = False
@@ -506,13 +519,13 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                     Answer() if incoming.peer in self._suspended else self._heard(incoming, message)
                 )
             case _:
-                raise RemoteProtocolError(f"a {type(message).__name__} asks for nothing")
+                raise RemoteProtocolError(f"a {type(message).__name__} is not a request")
 
     async def _ask_status(self, peer: PeerID) -> None:
         try:
             status = await self._ask(peer, StatusWanted(), PeerStatus, deadline_s=_STATUS_S)
         except CALL_FAILURES as error:
-            log.info("no standing: peer=%s reason=%s", peer, error)
+            log.info("status request failed: peer=%s reason=%s", peer, error)
             self._driver.feed(StatusFailed(trio.current_time(), peer))
             return
         self._driver.feed(StatusAnswered(trio.current_time(), peer, status))
@@ -540,7 +553,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         if self.replay:
             async with self._outer_lock:
                 ours = self._holder.histories[fragment]
-                copied = await self._codec.run_own(self._holder.outer.shared_copy)
+                copied = await self._codec.run_own(self._holder.outer_copy)
             if replayed := await self.replay.catch_up(wanted, ours, copied):
                 return replayed
             del copied
@@ -559,7 +572,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             tensors, history = await self._download(wanted)
             with self._caller.guard.blaming(peer):
                 if history.version > self._context.run.training.steps + LAST_ROUNDS_MAX:
-                    raise RemoteProtocolError("an outer state of a step that the run has not")
+                    raise RemoteProtocolError("an outer state from beyond the end of the run")
                 if history.plan:
                     check_plan_untrusted(
                         budget_of(self._context.run), history.plan, history.version

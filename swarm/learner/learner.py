@@ -1,4 +1,4 @@
-"""One peer's whole model in training. Used from one thread, the compute thread; knows nothing of other peers."""
+"""The inner loop: one peer's model, optimizer and batches. Used only on the compute thread."""
 
 from __future__ import annotations
 
@@ -11,14 +11,18 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from murmura.protocols.collective.settings import is_zeroth_order
+from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.flat import spans
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.microbatches import Microbatches
+from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
 
@@ -27,12 +31,12 @@ _LATE_WARMUP_STEPS: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class TrainedBatch:
-    """What one batch did."""
+    """The result of one inner step."""
 
     loss: float
     """Mean over its samples, before the step."""
     finite: bool
-    """Whether the loss and the gradient were; the model was left alone otherwise."""
+    """Whether the loss and the gradient were finite. If not, the model is unchanged."""
     gradient_s: float = field(default=0.0, compare=False)
     """The time of its forward and backward passes; 0 if unknown."""
     samples: int | None = None
@@ -43,11 +47,27 @@ class TrainedBatch:
         return self.loss if self.finite and self.samples != 0 else None
 
 
+class _NoOptimizer:
+    """Takes the optimizer's place, and none of its memory, in a zeroth-order run."""
+
+    def __init__(self, parameters: Tensor, decayed_elements: int) -> None:
+        pass
+
+    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
+        raise LocalProtocolError("a zeroth-order run has no inner optimizer")
+
+    def vectors(self) -> Mapping[str, Tensor]:
+        return {}
+
+    def scalars(self) -> Mapping[str, Tensor]:
+        return {}
+
+
 class Learner:
     """A model, its optimizer and schedule, and the batches it learns from.
 
     Args:
-      seed: of the initial weights: the run's where all start alike, the peer's own where they are to start independently.
+      seed: of the initial weights: the run's if all peers start alike, otherwise the peer's own.
       room_bytes: host memory for activations, if known. A GPU's is measured.
     """
 
@@ -72,34 +92,37 @@ class Learner:
         self.anchor: Tensor | None = None
         """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
         self._writing = Turns()
-        self.hosted = HostedModule(task.build(seed), run.optimizer, device=device)
+        optimizer = _NoOptimizer if is_zeroth_order(run) else run.optimizer
+        self.hosted = HostedModule(task.build(seed), optimizer, device=device)
         self._microbatches = Microbatches(run, self.hosted, task.at_once, room_bytes)
         module = self.hosted.module
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
 
     @property
     def flat(self) -> Tensor:
-        """All parameters as one vector (n,), the very memory."""
+        """All trained parameters as one vector (n,), sharing the model's memory."""
         return self.hosted.flat
 
     def named_parameters(self) -> list[tuple[str, torch.nn.Parameter]]:
-        """Return what is trained of the module in its own order, with the names."""
+        """Return the trained parameters with their names, in the module's order."""
         named = self.hosted.module.named_parameters()
         return [(name, parameter) for name, parameter in named if parameter.requires_grad]
 
     def train_batch(self) -> TrainedBatch:
-        """Learn from the next batch."""
+        """Take one inner step on the next batch."""
         rate = learning_rate(self._run.optimizer, step=self.trained, steps=self._run.training.steps)
-        if self.quota is None:
-            trained = self._train(self.batches(self.trained), rate)
-        elif positions := self.quota.positions(self.trained):
-            assert isinstance(self._task, TextTask)
-            trained = self._train(self._task.batch_at(positions), rate)
-            trained = replace(trained, samples=len(positions))
-        else:
-            trained = TrainedBatch(0.0, finite=True, samples=0)
+        batch, samples = self.batch_of(self.trained)
+        trained = TrainedBatch(0.0, finite=True) if batch is None else self._train(batch, rate)
         self.trained += 1
-        return trained
+        return replace(trained, samples=samples)
+
+    def batch_of(self, step: int) -> tuple[Batch | None, int | None]:
+        """Return a step's batch, and its size if the quota sets it. The quota may skip a step."""
+        if self.quota is None:
+            return self.batches(step), None
+        assert isinstance(self._task, TextTask)
+        positions = self.quota.positions(step)
+        return self._task.batch_at(positions) if positions else None, len(positions)
 
     def train_samples(
         self, positions: Sequence[int], *, progress: float, scale: float
@@ -178,11 +201,24 @@ class Learner:
         finally:
             self.hosted.module.train()
 
+    @torch.no_grad()
+    def perturbed_loss(self, origin: Tensor, perturbation: Perturbation, batch: Batch) -> float:
+        """Return the `score` at `origin + perturbation`, and leave the parameters at `origin` (n,).
+
+        They are restored by copying, because subtracting the perturbation would not be exact.
+        """
+        try:
+            for span in spans(len(origin)):
+                self.flat[span] = perturbation[span].add_(origin[span])
+            return self.score(self.flat, batch)
+        finally:
+            spool.copy_into(self.flat, origin)
+
     def evaluate(self, *, writes: bool = False) -> Evaluation:
-        """Look at held-out samples.
+        """Compute the validation loss.
 
         Args:
-          writes: a model of text also writes a few words, if it has not just done so.
+          writes: a language model also generates a sample, unless it has done so recently.
         """
         module = self.hosted.module
         with precision(self.hosted.device):
@@ -230,6 +266,6 @@ class Learner:
         return self.trained, self.hosted.snapshot()
 
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
-        """Go on from a snapshot."""
+        """Resume from a snapshot."""
         self.hosted.load(tensors)
         self.trained = trained
