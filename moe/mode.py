@@ -403,7 +403,7 @@ class MoeMode:
 
     async def _answer_gossip(self, incoming: Incoming) -> Answer:
         if self._gossip is None:
-            raise Refusal("busy", "this node does not train yet", 1.0)
+            raise Refusal("busy", "this node is not training yet", 1.0)
         return await self._gossip.answer(incoming)
 
     def _gossip_limits(self, peer: PeerID) -> Limits:
@@ -588,7 +588,7 @@ def _capacity(model: ByteTransformerSpec, spec: MoeSpec) -> int:
 def _open_device(wanted: str) -> str:
     """On the compute thread. Raises DeviceError."""
     device = find_device(wanted)
-    log.info("computes on %s", describe_device(device))
+    log.info("computing on %s", describe_device(device))
     return device
 
 

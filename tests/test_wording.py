@@ -37,8 +37,6 @@ INSTEAD = {
 }
 NAMES = re.compile(r"`[^`\n]*`|--[\w-]+|\w*[._]\w[\w.]*|\w+ = ")
 """Code spans, flags, identifiers and keys, which keep their released names."""
-NOT_YET_REWORDED = ("collective", "averaging")
-"""Packages and run-file tables that are exempt."""
 
 Texts = Iterator[tuple[str, str]]
 
@@ -71,8 +69,6 @@ def messages() -> Texts:
     """Yield every string literal with several words, except docstrings."""
     for package in ("node", "swarm", "moe", "protocols"):
         for path in (ROOT / package).rglob("*.py"):
-            if path.parent.name in NOT_YET_REWORDED and package != "node":
-                continue
             nodes = list(ast.walk(ast.parse(path.read_text("utf-8"))))
             docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
             for node in nodes:
@@ -90,19 +86,13 @@ def command_help() -> Texts:
 
 
 def run_file_keys() -> Texts:
-    is_exempt = False
     for text in run_file_reference.page():
-        if text.startswith("## "):
-            is_exempt = any(table in text for table in NOT_YET_REWORDED)
-        if not is_exempt:
-            yield text[:50], text
+        yield text[:50], text
 
 
 def python_api() -> Texts:
     for name in murmura.__all__:
         value = getattr(murmura, name)
-        if value.__module__.split(".")[-2] in NOT_YET_REWORDED:
-            continue
         yield name, inspect.getdoc(value) or ""
         for member_name, member in vars(value).items():
             if not member_name.startswith("_"):

@@ -282,7 +282,7 @@ class Averaging:
             return []
         if want.round.begun_s is not None:
             self._begun[key] = want.join.version
-        effects = want.round.leave("nobody waits for it here")
+        effects = want.round.leave("this peer cancelled it")
         return [*effects, *self._keep(now_s, want.round)]
 
     def _abort(self, now_s: float, want: _Want, reason: str) -> Effects:
@@ -339,7 +339,7 @@ class Averaging:
                 self._meetings.does_not_come(peer, message.key, message.version)
                 return self._sent_away(now_s, peer, message, "came too late")
             case Alone():
-                return self._sent_away(now_s, peer, message, "nobody else came")
+                return self._sent_away(now_s, peer, message, "no other peer joined")
             case Come():
                 return self._receive_come(now_s, peer, message)
             case Form():

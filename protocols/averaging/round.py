@@ -596,7 +596,7 @@ class Round:
     def _act(self, now_s: float) -> Effects:
         """Waiting was in vain: take the next way."""
         if self.begun_s is None:
-            return self.leave("the group never began")
+            return self.leave("the exchange never started")
         self._act_at_s = now_s + self._spec.answer_s
         proposal = self._proposal
         if proposal is not None and proposal.begin is None and proposal.attempt == self._promised:

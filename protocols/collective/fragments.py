@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -84,12 +84,6 @@ class Schedule:
         offset = self.offset(fragment)
         rounds = max(0, (after - offset) // self.local_steps + 1)
         return min(self.steps, offset + rounds * self.local_steps)
-
-    def all_due(self) -> Iterator[tuple[int, int]]:
-        """Yield (step, fragment) for the whole run, in order."""
-        for step in range(1, self.steps + 1):
-            for fragment in self.due(step):
-                yield step, fragment
 
     def _is_due(self, fragment: int, step: int) -> bool:
         passed = step - self.offset(fragment)

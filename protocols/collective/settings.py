@@ -35,44 +35,46 @@ class CollectiveSpec:
     ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe", "method")
 
     local_steps: Annotated[int, Range(1, 1 << 20)] = 30
-    """Between two averages of a fragment; H in the papers, who find 30 as good as averaging every gradient, and 100 nearly."""
+    """Inner steps between two averages of a fragment (H). The papers find 30 as good as averaging
+    every gradient, and 100 nearly as good."""
     outer_rate: Annotated[float, Range(0.0, 10.0)] = 0.4
-    """Learning rate of the outer step; the streaming paper keeps 0.4 at every size of model. 1 with no momentum is plain averaging."""
+    """The outer learning rate. Streaming DiLoCo uses 0.4 for all model sizes; 1 without momentum is
+    plain averaging."""
     outer_momentum: Annotated[float, Range(0.0, 0.999)] = 0.9
-    """Nesterov's."""
+    """The outer optimizer's Nesterov momentum."""
     fragments: Annotated[int, Range(1, FRAGMENTS_MAX)] = 1
-    """The model is cut in so many parts between layers, and each is averaged at a step of its own: the same bytes, in smaller
-    bursts. Each costs its peers a round, so there are at most as many as local steps."""
+    """Split the model between layers into this many fragments, and average each at a different step.
+    This sends the same bytes in smaller bursts. At most `local_steps`, because each takes a round."""
     order: Literal["strided", "sequential"] = "strided"
-    """Of the layers over the fragments: every n-th one, or neighbours. Strided was slightly better in the paper."""
+    """Whether a fragment has every n-th layer or consecutive ones. Strided was slightly better in the
+    paper."""
     overlap_steps: Annotated[int, Range(0, 1 << 20)] = 0
-    """Local steps that a peer trains while the mean of a fragment is on its way; tau in the paper, which advises at most 5.
-    With 0 nobody trains meanwhile."""
+    """Inner steps to train while a fragment's mean is in flight (tau). The paper advises at most 5."""
     overlap_steps_max: Annotated[int, Range(0, 1 << 20)] = 0
-    """A peer whose mean is later than that goes on for so many steps in all before it waits: a tau of its own, for peers with
-    slow links. 0 takes `overlap_steps`."""
+    """If the mean is late, as on a slow link, train up to this many steps in total before waiting.
+    0 means `overlap_steps`."""
     mixing: Fraction = 0.0
-    """Share of its own parameters that a peer keeps when a mean comes that has overlapped with training; alpha in the paper, which
-    has 0.5. With one step of overlap 0 gave a loss nearly 1 % lower (benchmarks.collective), since peers then go on alike."""
+    """The share of its local parameters that a peer keeps after an overlapped average (alpha, 0.5 in
+    the paper). With one step of overlap, 0 gave a loss nearly 1% lower in `benchmarks.collective`."""
     codec: Literal["float32", "float16", "bfloat16", "int8", "e3m0"] = "float32"
-    """Of the outer gradients on their way to be added, which is done in float32. `e3m0` takes four bits for each number, and one
-    byte for each of the mean."""
+    """How outer gradients are encoded for sending; they are summed in float32. `e3m0` takes 4 bits
+    per parameter, and 8 for the mean."""
     aggregate: Literal["mean", "clip"] = "mean"
-    """`clip` moves outer gradients that are far from most others' closer before they are averaged, so that a few peers that lie
-    about theirs cannot drag the mean away. Whoever sums a part can still lie about the sum."""
+    """`clip` pulls outlying outer gradients toward the majority before averaging, which bounds the
+    influence of a Byzantine minority."""
     early_share: Fraction = 0.25
-    """A peer that hears that others average a fragment joins at once, if it has trained this share of `local_steps` since
-    the last time: so slow machines take part with what they have, and nobody waits for them. 1 has everybody train them all."""
+    """A peer joins a round that others have started once it has trained this share of `local_steps`,
+    so nobody waits for stragglers. With 1, every peer trains all of its steps."""
     group_max: Annotated[int, Range(2, 64)] = 64
     """Peers that average together. With a `recipe`, further peers wait in reserve for a seat.
     Without one they form several groups that train different models, so keep it above the run's size."""
     peers_to_start: Annotated[int, Range(1, 1024)] = 1
-    """Nobody trains its first step before it knows so many peers, itself included: those started together begin together."""
+    """Training starts once this many peers are known, including this one."""
     gather_floor_s: Annotated[float, Range(0.0, 600.0)] = 1.0
-    """The least that a group waits for further peers after the last that came, while the directory names some. Above that it goes
-    by the arrivals that it has seen."""
+    """The minimum wait for further peers after the latest arrival, while the DHT lists more. The
+    wait adapts to observed arrival times."""
     gather_ceiling_s: Annotated[float, Range(0.1, 3600.0)] = 30.0
-    """The longest between the first peer that comes and the group that is formed."""
+    """The maximum time from the first peer's arrival until the group is formed."""
     recipe: Literal["", "pretraining", "fine-tuning"] = ""
     """Share the run's work among the peers. `training.batch` is then the global batch, and local
     batches, round length, overlap and outer rates adapt to the peers present. Empty: every peer
@@ -89,12 +91,12 @@ class CollectiveSpec:
         if self.fragments > self.local_steps:
             raise SchemaError(
                 "fragments",
-                f"must be at most local_steps ({self.local_steps}): each has a step of its own",
+                f"must be at most local_steps ({self.local_steps}): each is averaged at a different step",
             )
         if self.tau_max >= self.local_steps:
             raise SchemaError(
                 "overlap_steps" if self.overlap_steps == self.tau_max else "overlap_steps_max",
-                f"must be below local_steps ({self.local_steps}): a mean comes before the next one is due",
+                f"must be below local_steps ({self.local_steps}): a mean must arrive before the next round",
             )
         if self.overlap_steps_max and self.overlap_steps_max < self.overlap_steps:
             raise SchemaError(
@@ -107,7 +109,7 @@ class CollectiveSpec:
 
     @property
     def tau_max(self) -> int:
-        """Local steps that a peer trains at most while a mean is on its way."""
+        """The most inner steps that a peer trains while a mean is in flight."""
         return max(self.overlap_steps, self.overlap_steps_max)
 
     @property
@@ -177,9 +179,11 @@ class CollectiveSpec:
                 raise SchemaError(name, f"must be at most {limit} with one_byte")
 
     def _check_verified(self, run: RunSpec) -> None:
-        """Refuse what members could not recompute, or not tell from a lie."""
+        """Refuse what members could not recompute, or could not verify."""
         if isinstance(run.data, ScriptDataSpec):
-            raise SchemaError("security.verify", "nobody else has the data of a script")
+            raise SchemaError(
+                "security.verify", "other members cannot recompute updates on a script's data"
+            )
         if self.recipe:
             raise SchemaError(
                 "collective.recipe", "a verified run cannot share its work: remove this key"

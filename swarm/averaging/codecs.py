@@ -56,7 +56,7 @@ class BlockCodec(ABC):
 
     @abstractmethod
     def specs(self, elements: int) -> tuple[TensorSpec, ...]:
-        """Return the dtypes and shapes of the encoding of so many values."""
+        """Return the dtypes and shapes of the encoding of `elements` values."""
 
     @abstractmethod
     def encode(self, values: Tensor) -> tuple[WireTensor, ...]:
@@ -71,7 +71,7 @@ class BlockCodec(ABC):
         return self
 
     def of_means(self, members: int) -> Codec:
-        """Return the codec of the combined proposals of so many members."""
+        """Return the codec of the combined proposals of `members` peers."""
         return self
 
     def rounded(self, values: Tensor) -> Tensor:

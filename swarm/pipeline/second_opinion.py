@@ -106,6 +106,8 @@ class SpotChecker:
         """Microbatch of the step -> whether it is looked at."""
         self._attempt: tuple[int, View] | None = None
         self._strikes: Counter[PeerID] = Counter()
+        self._reported: set[PeerID] = set()
+        """In this attempt."""
         self._calm = 0
         self._to_do: trio.MemorySendChannel[Answered]
         self._to_do, self._answers = trio.open_memory_channel[Answered](_WAITING_MAX)
@@ -114,7 +116,7 @@ class SpotChecker:
         """Tell whether the tensors of a microbatch have to come by here. Nobody else can foresee it."""
         attempt = step, self._view()  # a step that is repeated gets new draws
         if attempt != self._attempt:
-            self._attempt, self._drawn = attempt, {}
+            self._attempt, self._drawn, self._reported = attempt, {}, set()
         if microbatch not in self._drawn:
             # Where each stage has one member there is nobody to ask.
             useful = self._leads() and len(self._view()) > self._stages
@@ -156,7 +158,10 @@ class SpotChecker:
         )
         if self._strikes[peer] >= _STRIKES:
             del self._strikes[peer]
-            self._found_false(peer)
+            # Checks continue until the eviction is committed, and must not count as a second offence.
+            if peer in self._view() and peer not in self._reported:
+                self._reported.add(peer)
+                self._found_false(peer)
 
     async def _odd_ones(self, answered: Answered) -> list[PeerID]:
         """Name those whose answers are not what the others say; nobody where that cannot be told."""

@@ -61,8 +61,9 @@ def test_every_tensor_is_in_one_fragment_and_layers_stay_whole(
 def test_each_fragment_is_averaged_every_h_steps_and_one_at_a_time(fragments: int) -> None:
     schedule = Schedule(fragments=fragments, local_steps=30, steps=301)
     steps: dict[int, list[int]] = {}
-    for step, fragment in schedule.all_due():
-        steps.setdefault(fragment, []).append(step)
+    for step in range(1, schedule.steps + 1):
+        for fragment in schedule.due(step):
+            steps.setdefault(fragment, []).append(step)
     for fragment, found in steps.items():
         assert found[-1] == 301
         regular = found[:-1]

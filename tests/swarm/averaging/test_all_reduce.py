@@ -328,7 +328,7 @@ def test_a_lonely_peer_is_told_so_and_may_try_again() -> None:
         for _ in range(2):
             (result,) = await group.average(vectors)
             assert isinstance(result, RoundAbortedError)
-            assert (result.reason, result.begun) == ("nobody else came", False)
+            assert (result.reason, result.begun) == ("no other peer joined", False)
 
     play(1, script, spec=dataclasses.replace(SPEC, gather_floor_s=0.1, gather_ceiling_s=0.3))
 

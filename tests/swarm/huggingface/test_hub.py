@@ -57,5 +57,5 @@ def test_what_the_hub_says_is_passed_on(monkeypatch: pytest.MonkeyPatch) -> None
         raise OSError("404 Client Error\nand much more")
 
     monkeypatch.setattr(hub, "snapshot_download", snapshot)
-    with pytest.raises(DataError, match=r"no folder nobody/nothing here.*: 404 Client Error$"):
+    with pytest.raises(DataError, match=r"no directory nobody/nothing here.*: 404 Client Error$"):
         download("nobody/nothing")
