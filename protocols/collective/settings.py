@@ -203,11 +203,6 @@ class CollectiveSpec:
             )
 
 
-def is_zeroth_order(run: RunSpec) -> bool:
-    """Tell whether a run of any mode trains without gradients and optimizer state."""
-    return isinstance(run.table, CollectiveSpec) and run.table.is_zeroth_order
-
-
 def budget_of(run: RunSpec) -> Budget:
     """Return the work of a run that has a recipe."""
     return Budget(

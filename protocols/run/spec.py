@@ -162,6 +162,11 @@ class RunSpec(_Common):
         return RunID(hashlib.sha256(self.canonical_bytes()).digest())
 
     @property
+    def is_zeroth_order(self) -> bool:
+        """Whether peers train without gradients and optimizer state."""
+        return bool(getattr(self.table, "is_zeroth_order", False))
+
+    @property
     def shares_steps(self) -> bool:
         """All peers train one model, so that a step means the same to all of them."""
         return bool(getattr(self.table, "SHARES_STEPS", False))

@@ -11,7 +11,6 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.collective.settings import is_zeroth_order
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.quota import Quota
@@ -92,7 +91,7 @@ class Learner:
         self.anchor: Tensor | None = None
         """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
         self._writing = Turns()
-        optimizer = _NoOptimizer if is_zeroth_order(run) else run.optimizer
+        optimizer = _NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
         self._microbatches = Microbatches(run, self.hosted, task.at_once, room_bytes)
         module = self.hosted.module

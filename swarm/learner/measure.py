@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from torch import Tensor
 
-from murmura.protocols.collective.settings import is_zeroth_order
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import describe_device, find_device
@@ -26,12 +25,12 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     batches = task.batches(0, salt=b"bench")
     learner = Learner(run, task, batches, seed=run.seed, device=device)
     step: Callable[[], object] = learner.train_batch
-    if is_zeroth_order(run):
+    if run.is_zeroth_order:
         step = functools.partial(_two_forward_passes, learner, spool.clone(learner.flat, None))
     samples = _samples_within(learner, step, run.training.batch, seconds)
     trained_s = 1 / rate(step, seconds)
     if samples < run.training.batch:
-        step_s = 0.0 if is_zeroth_order(run) else min(trained_s, _step_s(learner))
+        step_s = 0.0 if run.is_zeroth_order else min(trained_s, _step_s(learner))
         trained_s = (trained_s - step_s) * run.training.batch / samples + step_s
     yield Measured(
         f"whole model on {describe_device(device)}" if device != "cpu" else "whole model",

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.collective.settings import is_zeroth_order
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import ConvnetSpec, DigitsSpec, MlpSpec, RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
@@ -61,7 +60,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     cut = footprint.whole(model)
     vector = trained_numbers(run) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
-    trains = not is_zeroth_order(run)  # with a gradient and an optimizer
+    trains = not run.is_zeroth_order  # with a gradient and an optimizer
     device = weights + trains * int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
     device += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
     shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)

@@ -90,24 +90,26 @@ def test_an_attacker_that_returns_when_updates_are_small_does_no_harm(name, seed
     assert named == attackers
 
 
+def skewed(alpha, steps):
+    """Each of four members has its own distribution of labels."""
+    return replace(
+        EARLIER,
+        data=DigitsSpec(kind="digits", partition="dirichlet", alpha=alpha, partitions=4),
+        model=replace(EARLIER.model, width=64),
+        training=replace(EARLIER.training, steps=steps),
+        optimizer=replace(EARLIER.optimizer, lr=3e-3),
+    )
+
+
 def test_flipped_sums_are_found_although_the_data_differs():
-    data = DigitsSpec(kind="digits", partition="dirichlet", partitions=4)
-    nodes, attackers, named = attacked(replace(EARLIER, data=data), ATTACKS["flipped_sums"])
+    nodes, attackers, named = attacked(skewed(alpha=0.5, steps=150), ATTACKS["flipped_sums"])
     assert_one_model(nodes, below=0.6)
     assert named == attackers
 
 
 @pytest.mark.slow
 def test_members_with_very_different_labels_are_not_named():
-    data = DigitsSpec(kind="digits", partition="dirichlet", alpha=0.1, partitions=4)
-    run = replace(
-        EARLIER,
-        data=data,
-        model=replace(EARLIER.model, width=64),
-        training=replace(EARLIER.training, steps=300),
-        optimizer=replace(EARLIER.optimizer, lr=3e-3),
-    )
-    nodes, _, named = attacked(run, Attack(), honest=4, malicious=0)
+    nodes, _, named = attacked(skewed(alpha=0.1, steps=300), Attack(), honest=4, malicious=0)
     assert not named
     assert not any(node.peer.screening.rejected for node in nodes)
 
