@@ -100,6 +100,9 @@ def list_command(
 ) -> None:
     """List the checkpoints of every run, newest first. Use `verify` to check their contents.
 
+    In a collective run, the part `outer` is the shared model with its outer optimizer, `own` is
+    this node's model with the work that it has not yet averaged, and `model` has weights only.
+
     Each row has the latest validation loss at or before its step. The models retained for
     `murmura export --best` come last, and the lowest loss is marked `best`.
 
