@@ -253,8 +253,9 @@ class Checkpoints:
         """Return what is on disk and readable, newest first. What is not is told in the log and in `status`."""
         if not self.enabled:
             return []
+        # Not during a write: an older listing would replace the record of its checkpoint.
         self._here, refused = await trio.to_thread.run_sync(
-            lambda: scan(self._folder, self._run, version_max=version_max)
+            lambda: scan(self._folder, self._run, version_max=version_max), limiter=self._writing
         )
         for item in refused:
             self.refuse(item.path, item.reason)

@@ -159,7 +159,8 @@ class SpotChecker:
         if self._strikes[peer] >= _STRIKES:
             del self._strikes[peer]
             # Checks continue until the eviction is committed, and must not count as a second offence.
-            if peer in self._view() and peer not in self._reported:
+            is_member = any(member.peer == peer for member in self._view().replicas(ask.stage))
+            if is_member and peer not in self._reported:
                 self._reported.add(peer)
                 self._found_false(peer)
 

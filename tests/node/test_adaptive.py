@@ -47,6 +47,7 @@ class Steps:
 
     def __init__(self):
         self.positions = defaultdict(list)
+        self.sample_s = 0.1
         self.link_s = 0.01
         self.pause_s = lambda step: 0.0
 
@@ -65,7 +66,9 @@ def steps(monkeypatch):
         await train(peer, wanted)
 
     monkeypatch.setattr(AdaptivePeer, "_train", recorded)
-    monkeypatch.setattr(Workload, "timed_step", lambda w, n, *_: timed_step(w, n, 0.1 * n, 0.0))
+    monkeypatch.setattr(
+        Workload, "timed_step", lambda w, n, *_: timed_step(w, n, steps.sample_s * n, 0.0)
+    )
     monkeypatch.setattr(Workload, "timed_round", lambda w, _: timed_round(w, steps.link_s))
     monkeypatch.setattr(planner, "STANDBY_GAIN", 10.0)  # these runs are too short to gain much
     return steps
@@ -98,6 +101,7 @@ async def finish_alone(world):
 def test_two_peers_train_each_sample_once_and_export_one_model(tmp_path, steps):
     write_run(tmp_path, peers=2)
     steps.pause_s, statuses = lambda step: 0.1, []
+    steps.sample_s = 10.0  # a peer that is late for the last round would leave samples untrained
 
     async def script(world):
         node, first = await start(world, "one")

@@ -84,6 +84,10 @@ def test_the_odd_one_is_found(
     assert find_false(answers, asked=asked) == found
 
 
+def test_further_checks_before_an_eviction_are_not_a_second_offence() -> None:
+    assert find_false({A: -TRUE, B: TRUE, C: TRUE}, asked=A, looks=6) == [A]
+
+
 def test_a_dominant_first_token_does_not_hide_the_others() -> None:
     true = TRUE.clone()
     true[:, 0] *= 40
