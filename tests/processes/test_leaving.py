@@ -51,7 +51,8 @@ def test_one_part_that_cannot_be_written_costs_no_expert_and_is_told(tmp_path: P
         folder = node.paths.state_dir / "runs" / status["run"]["run_id"] / "checkpoints"
         (folder / "trunk").write_text("in the way")
         assert node.end(signal.SIGINT) == exit_codes.LOST
-        assert len(list(folder.glob("expert+*/*.json"))) == EXPERTS
+        # An expert may also have a periodic checkpoint from before.
+        assert len({file.parent for file in folder.glob("expert+*/*.json")}) == EXPERTS
         assert "left, but trunk could not be written: " in node.tail()
         assert "ERROR" in node.log.read_text()
         assert "Traceback" not in node.log.read_text()
