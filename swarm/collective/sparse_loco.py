@@ -1,9 +1,12 @@
 """SparseLoCo (Sarfi et al. 2025, arXiv:2508.15706): top-k updates in 2 bits, with error feedback.
 
 What a peer does not send stays in its residual, which also takes the place of outer momentum.
+As in the authors' implementation (Templar), a value is averaged over the peers that sent it.
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 import torch
 from torch import Tensor
@@ -19,9 +22,8 @@ from murmura.swarm.hosting.progress import advance
 
 class SparseLoCo(OuterMethod):
     codec: TopK = TopK()
-    decay = 0.95
-    """Of the residual, per round."""
-    gain = 1.0
+    decay = 0.88
+    """Of the residual, per round. The paper's 0.95 is for runs of thousands of rounds."""
 
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         super().__init__(spec, fragments, parameters)
@@ -38,6 +40,16 @@ class SparseLoCo(OuterMethod):
             proposal[span] = self.codec.rounded(self._owed(fragment, span))
         return proposal
 
+    def combine(self, proposals: Sequence[Tensor], weights: Sequence[float]) -> Tensor:
+        """Average over the senders. One with less than an equal weight still counts less.
+
+        M peers send up to M times as many values as one. Dividing by the root of M keeps the result
+        as long as one proposal, which the defences and `plain_rate` expect.
+        """
+        rows, shares = torch.stack(list(proposals)), torch.tensor(weights)
+        senders = (shares @ (rows != 0).float()).clamp_(min=1 / len(rows))
+        return (shares @ rows).div_(senders).mul_(shares.norm())
+
     def settle(self, fragment: int, proposal: Tensor) -> None:
         for span in self.fragments.spans(fragment):
             unsent = self._owed(fragment, span).sub_(proposal[span])
@@ -47,7 +59,7 @@ class SparseLoCo(OuterMethod):
     def step(
         self, fragment: int, mean: Tensor, *, last: bool = False, rates: OuterRates | None = None
     ) -> None:
-        self.descend(fragment, mean, 1.0 if last else self.gain * self.plain_rate(rates))
+        self.descend(fragment, mean, 1.0 if last else self.plain_rate(rates))
 
     def _owed(self, fragment: int, span: slice) -> Tensor:
         advance()
