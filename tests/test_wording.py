@@ -56,7 +56,7 @@ def pages() -> Texts:
         "docs/**/*.md",
         "protocols/**/*.md",
         "deploy/**/*",
-        "examples/*.py",
+        "examples/**/*.py",
         "node/http/page/*.html",
     )
     for pattern in patterns:

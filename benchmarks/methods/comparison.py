@@ -22,7 +22,7 @@ from benchmarks.scaling.runs import single
 from murmura.protocols.run import RunSpec
 
 DEFAULT: Final = "diloco"
-METHODS: Final = (DEFAULT, "sparseloco", "lion", *PLUGINS)
+METHODS: Final = (DEFAULT, "lion", *PLUGINS)
 LINKS: Final = {"unlimited": None, "medium": 400e3, "slow": 100e3}
 """Upload in bytes per second. On the slow link, the default sends one update in 36 local steps."""
 _TARGET_LENGTH: Final = 0.5

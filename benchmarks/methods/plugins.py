@@ -11,4 +11,4 @@ from typing import Any
 @functools.cache
 def load_example(name: str) -> dict[str, Any]:
     """Run an example once, which registers its method, and return its names."""
-    return runpy.run_path(str(Path(__file__).parents[2] / "examples" / f"{name}.py"))
+    return runpy.run_path(str(Path(__file__).parents[2] / "examples/methods" / f"{name}.py"))

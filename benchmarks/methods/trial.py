@@ -18,7 +18,7 @@ from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.run import RunSpec
 
 PEERS: Final = 8
-PLUGINS: Final = ("lgreco",)
+PLUGINS: Final = ("sparseloco", "lgreco")
 
 
 @dataclass(frozen=True, slots=True)

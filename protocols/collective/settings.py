@@ -80,9 +80,8 @@ class CollectiveSpec:
     batches, round length, overlap and outer rates adapt to the peers present. Empty: every peer
     trains all steps with the settings above."""
     method: Annotated[str, Size(1, 64)] = "diloco"
-    """The outer method: `diloco`, `sparseloco`, `lion`, `one_byte`, or an installed one. The built-in
-    ones after the first have their own compression and outer step, so `codec`, `outer_rate` and
-    `outer_momentum` do not apply."""
+    """The outer method: `diloco`, `lion`, `one_byte`, or an installed one. `lion` and `one_byte` have
+    their own compression and outer step, so `codec`, `outer_rate` and `outer_momentum` do not apply."""
 
     def __post_init__(self) -> None:
         for item in fields(self):

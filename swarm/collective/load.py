@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.averaging.sparse import UPDATES, format_of_means
 from murmura.protocols.collective.planner import STANDBY_GAIN
 from murmura.protocols.collective.recipe import Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
@@ -13,28 +12,25 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Machine, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers
 
-_BYTES_PER_NUMBER: Final = {
+_BYTES_PER_PARAMETER: Final = {
     "float32": (4.0, 4.0), "float16": (2.0, 2.0), "bfloat16": (2.0, 2.0), "int8": (1.0, 1.0), "e3m0": (0.5, 1.0),
 }  # fmt: skip
-"""To the peer that adds it up, and of the mean from there."""
+"""Of a proposal sent to the shard's owner, and of the mean sent back."""
 _SIGN_BYTES: Final = 1 / 8 + 2 / 256
-_EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.9, "sparseloco": 0.6}
+_EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.9}
 """What a sample teaches, by method (docs/results.md). Lion measured above 1, but on one small model."""
 _ROUND_HOPS: Final = 9
 """Messages in sequence: Join, Form, Agree, Begin, the parts, their means, Have, and two for the vote."""
 
 
 def round_bytes(run: RunSpec, nodes: int) -> float:
-    """Return what each of so many nodes uploads to average the whole model once."""
+    """Return what each node uploads to average the whole model once."""
     spec = run.settings(CollectiveSpec)
     if spec.is_zeroth_order:
         return spec.local_steps * (nodes - 1)
-    per_parameter = sum(_BYTES_PER_NUMBER[spec.codec])
-    if spec.method == "lion":
-        per_parameter = 2 * _SIGN_BYTES
-    elif spec.method == "sparseloco":
-        means = format_of_means(nodes)
-        per_parameter = UPDATES.bytes_per_parameter + (means.bytes_per_parameter if means else 1)
+    per_parameter = (
+        2 * _SIGN_BYTES if spec.method == "lion" else sum(_BYTES_PER_PARAMETER[spec.codec])
+    )
     return trained_numbers(run) * per_parameter * (nodes - 1) / nodes
 
 
@@ -45,7 +41,7 @@ def link_seconds(run: RunSpec, nodes: int, upload_bytes_s: float, latency_s: flo
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:
-    """Return what a local step asks of so many nodes."""
+    """Return what a local step asks of the nodes."""
     spec = run.settings(CollectiveSpec)
     sent = round_bytes(run, nodes) / spec.local_steps
     samples = nodes * run.training.batch

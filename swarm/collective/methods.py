@@ -12,13 +12,11 @@ from murmura.swarm.collective.lion import DistributedLion
 from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.collective.one_byte import OneByte
 from murmura.swarm.collective.outer import Outer
-from murmura.swarm.collective.sparse_loco import SparseLoCo
 from murmura.swarm.data.errors import DataError
 
 ENTRY_POINT_GROUP: Final = "murmura.methods"
 _METHODS: Final[dict[str, type[OuterMethod]]] = {
     "diloco": Outer,
-    "sparseloco": SparseLoCo,
     "lion": DistributedLion,
     "one_byte": OneByte,
 }

@@ -21,10 +21,9 @@ def test_a_bandwidth_that_would_have_no_effect_is_refused(tmp_path):
         new_file(tmp_path, {}, own=OwnData(), upload=1e5)
 
 
-@pytest.mark.parametrize("method", ["sparseloco", "lion"])
 @pytest.mark.parametrize("nodes", [2, 8, 64])
-def test_forecasts_have_the_codecs_sizes(tmp_path, method, nodes):
-    run, codec = small_run(tmp_path, method=method), method_named(method).codec
+def test_forecasts_have_the_codecs_sizes(tmp_path, nodes):
+    run, codec = small_run(tmp_path, method="lion"), method_named("lion").codec
     specs = *codec.specs(1 << 20), *codec.of_means(nodes).specs(1 << 20)
     expected = sum(spec.byte_count for spec in specs) / (1 << 20) * (nodes - 1) / nodes
     assert round_bytes(run, nodes) / trained_numbers(run) == pytest.approx(expected, rel=0.01)

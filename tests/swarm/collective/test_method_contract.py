@@ -26,6 +26,7 @@ from tests.swarm.collective.test_one_byte import ONE_BYTE, SLOWLY_LEARNED
 pytestmark = pytest.mark.trio
 Median = load_example("median_method")["Median"]
 load_example("lgreco_method")
+load_example("sparseloco_method")
 LEARNED = 0.8
 """The loss starts at 2.3."""
 

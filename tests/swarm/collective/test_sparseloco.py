@@ -1,8 +1,11 @@
 import pytest
 import torch
 
-from murmura.protocols.averaging.sparse import BLOCK, KEPT
-from murmura.swarm.averaging.sparse import TopK
+from benchmarks.methods.plugins import load_example
+
+BLOCK, KEPT, TopK, SparseLoCo = map(
+    load_example("sparseloco_method").get, ("BLOCK", "KEPT", "TopK", "SparseLoCo")
+)
 
 
 def drawn(*shape):
@@ -31,3 +34,14 @@ def test_a_mean_keeps_every_members_values(members):
 def test_zeros_stay_zeros():
     assert not TopK().rounded(torch.zeros(100)).any()
     assert not TopK().of_means(3).rounded(torch.zeros(100)).any()
+
+
+def test_a_value_is_averaged_over_its_senders():
+    proposals = torch.tensor([[2.0, 2.0, 0], [0, 6.0, 0], [0, 0, 0], [0, 0, 0]])
+    combined = SparseLoCo.combine(None, list(proposals), [0.25] * 4)
+    torch.testing.assert_close(combined, torch.tensor([2.0, 4.0, 0.0]) / 4**0.5)
+
+
+def test_a_light_member_does_not_get_a_full_weight_where_it_alone_sends():
+    heavy, light = SparseLoCo.combine(None, list(torch.eye(2)), [0.95, 0.05])
+    assert float(light / heavy) == pytest.approx(0.1)

@@ -3,8 +3,6 @@
 Before each round, it picks the bit widths with the smallest size whose total error is at most that
 of 4 bits everywhere. Errors are estimated on the outer momentum, which all peers share bit for bit,
 so they derive the same widths and send none. It shows how a codec can depend on state and position.
-
-Import this file in each peer's script, then pass `strategy=murmura.DiLoCo(method="lgreco")`.
 """
 
 import hashlib
