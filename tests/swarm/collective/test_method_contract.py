@@ -1,7 +1,9 @@
 """What every outer method must do, among real peers in virtual time."""
 
 import random
+import tomllib
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import torch
@@ -140,3 +142,13 @@ def test_installed_methods_are_found_and_missing_ones_are_named(tmp_path, monkey
         method_named("os:system")
     with pytest.raises(ValueError, match="exists already"):
         methods.register_method("diloco", Median)
+
+
+def test_the_package_of_examples_has_an_entry_point_for_each():
+    package = Path(__file__).parents[3] / "examples/methods"
+    project = tomllib.loads((package / "pyproject.toml").read_text())["project"]
+    points = project["entry-points"][methods.ENTRY_POINT_GROUP]
+    assert {f"{name}_method" for name in points} == {path.stem for path in package.glob("*.py")}
+    for name, target in points.items():
+        module, attribute = target.split(":")
+        assert load_example(module)[attribute] is method_named(name)
