@@ -1,1 +1,1 @@
-"""Group averaging: peers that hold the same model form groups, and agree on whom each average counts. No torch, no clock, no IO."""
+"""Matchmaking, and consensus on which vectors an average includes. No torch, clock or I/O."""

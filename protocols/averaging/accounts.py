@@ -9,10 +9,10 @@ from typing import Any
 
 @dataclass(slots=True)
 class Account:
-    """Rounds of one key.
+    """Statistics of the rounds under one key.
 
     Args:
-      unhealthy_after: rounds missed in a row.
+      unhealthy_after: the number of consecutive missed rounds that is unhealthy.
     """
 
     unhealthy_after: int
@@ -20,18 +20,18 @@ class Account:
     misses_in_a_row: int = 0
     last_finished_s: float | None = None
     aborted: Counter[str] = field(default_factory=Counter)
-    """By reason; the reasons are ours, and few."""
+    """Counts by reason. Reasons are local strings, so the size is bounded."""
     invitations_refused: int = 0
-    """To groups that nobody was asked for."""
+    """Invitations to groups that this peer did not ask to join."""
 
     def finished(self, now_s: float) -> None:
-        """A round has averaged our vector."""
+        """Record a round that produced a mean."""
         self.rounds += 1
         self.misses_in_a_row = 0
         self.last_finished_s = now_s
 
     def missed(self, now_s: float, reason: str) -> None:
-        """A round has not."""
+        """Record an aborted round."""
         self.misses_in_a_row += 1
         self.aborted[reason] += 1
 

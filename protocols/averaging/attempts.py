@@ -1,4 +1,4 @@
-"""What the owner of a new attempt decides from the promises of more than half of the members; the rule is in `round`."""
+"""Chooses what a new attempt proposes, from a quorum of promises. `round` describes the protocol."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ def what_to_begin(
     quorum: int,
     troubles: Iterable[tuple[int, int]],
 ) -> Begin | str:
-    """Return the Begin of an attempt, or why the round is given up.
+    """Return the Begin of an attempt, or the reason for aborting the round.
 
     Args:
-      promises: by member; a quorum of them at least.
-      troubles: (who misses something, from whom).
+      promises: by member; at least a quorum.
+      troubles: (accuser, accused) pairs.
     """
     troubles, unheard = set(troubles), members - len(promises)
     promises = _without_undeliverable(promises, troubles, unheard=unheard, quorum=quorum)
@@ -64,28 +64,32 @@ def _without_undeliverable(
 def _to_take_over(
     promises: Mapping[int, Promise], *, unheard: int, quorum: int
 ) -> Result | str | None:
-    """Return the result that may count already, or else one that is held; None when all is to be exchanged anew."""
+    """Choose a result that may be committed already, or else one that a member holds.
+
+    Return None if a new exchange is needed, or the reason for aborting the round.
+    """
     top = max(promise.accepted for promise in promises.values())
     if top:
         said = Counter(p.result for p in promises.values() if p.accepted == top and p.result)
         if len(said) > 1:
-            # One attempt, two results: an owner gave different sums. Which of them may count still?
+            # A shard's owner sent different sums. Keep the results that could have a quorum.
             said = Counter({r: n for r, n in said.items() if n + unheard >= quorum})
         if len(said) > 1:
             return "members hold different means"
         return next(iter(said), None)
     held = {promise.result for promise in promises.values() if promise.result is not None}
     if len({result.exchange for result in held}) < len(held):
-        return None  # two means of one exchange: neither is good
+        return None  # one exchange has two means, so neither is trusted
     return max(held, key=lambda result: result.exchange, default=None)
 
 
 def fit(
     promised: Iterable[int], troubles: Iterable[tuple[int, int]], *, draw: bytes
 ) -> tuple[int, ...]:
-    """Return whom to exchange with: of two in trouble with each other one goes, the one that has more of it.
+    """Return the members of the next exchange, such that none accuses another.
 
-    Where each accuses the other, this says who: another one in each round.
+    The member in the most disputes is dropped first, then an accused one before its accuser.
+    Remaining ties are broken by hashing `draw`, which differs in each round.
     """
 
     def drawn(index: int) -> bytes:
@@ -100,7 +104,7 @@ def fit(
 
 
 def two_faced(mine: Result | None, other: Result) -> list[int]:
-    """Return who gave different sums to two members: each part has one owner."""
+    """Return the owners of the shards on which two results of one exchange differ."""
     if mine is None or mine.exchange != other.exchange or mine.group != other.group:
         return []
     pairs = zip(mine.group, mine.digests, other.digests, strict=False)
@@ -108,7 +112,7 @@ def two_faced(mine: Result | None, other: Result) -> list[int]:
 
 
 def well_formed(begin: Begin, members: int, quorum: int) -> bool:
-    """Tell whether a Begin makes sense in a round of so many members."""
+    """Tell whether a Begin is valid in a round of this size."""
     result = begin.result
     if result is None:
         needed = members if begin.attempt == 1 else quorum
@@ -118,7 +122,7 @@ def well_formed(begin: Begin, members: int, quorum: int) -> bool:
 
 
 def is_sound(promise: Promise, members: int, quorum: int) -> bool:
-    """Tell whether a promise makes sense in a round of so many members."""
+    """Tell whether a promise is valid in a round of this size."""
     result = promise.result
     if result is None:
         return promise.accepted == 0
@@ -127,11 +131,11 @@ def is_sound(promise: Promise, members: int, quorum: int) -> bool:
 
 
 def can_be(result: Result, last: int, members: int, quorum: int) -> bool:
-    """Tell whether an exchange among so many members, in attempt `last` or before, can have had this result."""
+    """Tell whether attempt `last`, or an earlier one, could have produced this result."""
     enough = len(result.digests) == len(result.group) >= quorum
     return enough and result.exchange <= last and _are_some_of(result.group, members)
 
 
 def _are_some_of(group: tuple[int, ...], members: int) -> bool:
-    """Tell whether these are places of members, rising."""
+    """Tell whether these are valid member indices in increasing order."""
     return list(group) == sorted({*group}) and group[-1] < members

@@ -1,17 +1,17 @@
-"""Group averaging: a peer that wants a round finds others that want it, and averages with them. The core.
+"""The averaging core: finds the peers that want the same round, and averages with them.
 
-A round is named by its key (what is averaged) and version (which state of it); both are opaque. For each key a peer wants one
-round at a time, and none of a version that is not later than the last one begun. Steps:
-  1. It goes to the round's meeting place (`contacts`) and says Join, again and again, until a group is formed. A place that
-     does not answer is passed over; one that knows a better place says so.
-  2. The place forms groups of those who came (`meeting`). All members must agree before anything begins; the first group that
-     asks is the one.
-  3. The group averages (`round`), and agrees on whose vectors count. After the first Begin a peer stays in this round until
-     its end, and wants no other of this version: no vector counts twice.
-  4. Who comes too late is told, and at which version the others are: it joins the next one.
+A round is named by a key (what is averaged) and a version (which state of it). Both are opaque. For
+each key, a peer requests one round at a time, with a later version than the last one started.
 
-The shell drives it (`swarm.driver`): events in, effects out, in order. It answers StartExchange and FetchMean, and keeps what it
-may still be asked for until ForgetRound.
+1. The peer repeats Join to the round's rendezvous peer (`contacts`) until a group is formed. It
+   skips a rendezvous peer that does not respond, and follows a hint to a higher-ranked one.
+2. The rendezvous peer forms groups (`meeting`). A round starts once all members have agreed, and a
+   peer agrees to the first group that it is offered.
+3. The group all-reduces, and agrees on which vectors are in the mean (`round`). After the first
+   Begin, a peer joins no other round of this version, so no vector is counted twice.
+4. A late peer is told the others' version, and joins the next round.
+
+The shell executes StartExchange and FetchMean, and keeps a round's data until ForgetRound.
 """
 
 from __future__ import annotations
@@ -72,33 +72,35 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID
 
 _ENDED_MAX: Final = 2
-"""Rounds of one key that others may still ask about; the oldest is forgotten when another one ends."""
+"""Ended rounds that are kept per key, to answer slower members."""
 _HINTS_MAX: Final = 4
-"""How often peers may send us on to another meeting place, for one round."""
+"""Redirections to another rendezvous peer that are followed in one round."""
 _LOOK_S: Final = 2.0
-"""Between two looks in the directory while nobody is known."""
+"""The interval between DHT lookups while no peer is known."""
 _STATED_MAX: Final = 1024
 _USUAL_SHARE: Final = 0.3
-"""Of the newest exchange in what is remembered of how long they take."""
+"""The weight of the newest exchange in the moving average of durations."""
 _PATIENCE: Final = 4
-"""An exchange may take so many times longer than usual."""
+"""An exchange times out after this multiple of its usual duration."""
 
 
 @dataclass(slots=True)
 class _Want:
-    """A round that is wanted here, until it ends."""
+    """A round that was requested locally and has not ended."""
 
     join: Join
     since_s: float
     place: PeerID
     answer_by_s: float
-    """When the place counts as one that does not answer."""
+    """When the rendezvous peer is considered unresponsive."""
     ask_at_s: float
     leave_by_s: float
-    """When the place should have formed a group, whatever it answers."""
+    """When the rendezvous peer must have formed a group, even if it responds."""
     asked: dict[PeerID, None] = field(default_factory=dict)
     callers: set[PeerID] = field(default_factory=set)
-    """Later places at which others are. They are asked as well when ours has no group soon: it may be one that only we can reach."""
+    """Lower-ranked rendezvous peers that have joins. They are asked too if ours forms no group
+    soon, because the others may be unable to reach it.
+    """
     excluded: set[PeerID] = field(default_factory=set)
     hints: int = 0
     formed_s: float = 0.0
@@ -116,7 +118,7 @@ class Averaging:
 
     Args:
       bandwidth_max: no honest peer states more. One that does is left out of exchanges; clamping
-        its claim would make peers of different releases disagree on the parts.
+        its claim would make peers of different releases disagree on the shards.
     """
 
     def __init__(
@@ -135,24 +137,24 @@ class Averaging:
         self._wants: dict[str, _Want] = {}
         self._ended: dict[bytes, _Ended] = {}
         self._versions: dict[str, int] = {}
-        """The version that was wanted here last, by key."""
+        """By key: the version that was last requested."""
         self._begun: dict[str, int] = {}
-        """The newest version of which a round has begun here."""
+        """By key: the newest version whose round has started here."""
         self._usual_s: dict[str, float] = {}
-        """What an exchange takes, by key."""
+        """By key: the moving average of exchange durations."""
         self._expected_s = math.inf
-        """The same before the first one."""
+        """The estimated duration, used until one has been measured."""
         self._ceiling_s: dict[str, float] = {}
-        """The most that an exchange may take, by key."""
+        """By key: the longest timeout of an exchange."""
         self._quarrels = Quarrels()
         self._stated: dict[str, dict[PeerID, int]] = {}
-        """What others said of the version at which they are."""
+        """By key: the versions that other peers have reported."""
         self._look_at_s = 0.0
         self.accounts: dict[str, Account] = {}
 
     @property
     def wake_at_s(self) -> float:
-        """When it wants its next Tick."""
+        """The time of the next Tick."""
         times = [self._meetings.wake_at_s]
         for want in self._wants.values():
             seeking = min(want.ask_at_s, want.answer_by_s, want.leave_by_s)
@@ -162,16 +164,16 @@ class Averaging:
 
     @property
     def held(self) -> int:
-        """Things in memory that others can cause."""
+        """The number of stored entries that other peers can create."""
         stated = sum(len(versions) for versions in self._stated.values())
         return self._meetings.held + len(self._ended) + stated + len(self._quarrels)
 
     def knows(self, round_id: bytes) -> bool:
-        """Tell whether we take part in this round, or have lately."""
+        """Tell whether this is a current or recently ended round of this peer."""
         return self._round(round_id) is not None
 
     def expect(self, gathering: Gathering) -> None:
-        """Wait for these peers only. Others may still come."""
+        """Wait for these peers only. Others may still join."""
         self.contacts.restrict(gathering.peers)
         self._spec = self._meetings.spec = replace(
             self._spec, gather_floor_s=gathering.floor_s, gather_ceiling_s=gathering.ceiling_s
@@ -186,7 +188,7 @@ class Averaging:
         return [LookForContacts()]
 
     def handle(self, event: AveragingEvent) -> Effects:
-        """Take one event and say what is to be done, in this order."""
+        """Process an event, and return its effects in execution order."""
         match event:
             case Tick(now_s):
                 effects = self._tick(now_s)
@@ -226,7 +228,7 @@ class Averaging:
             None,
         )
 
-    # --- wanting ---
+    # --- requesting a round ---
 
     def _want(self, event: RoundWanted) -> Effects:
         now_s, key = event.now_s, event.key
@@ -252,7 +254,7 @@ class Averaging:
         return self.contacts.place(now_s, join.key, join.version, excluded=want.excluded)
 
     def _go_to(self, now_s: float, want: _Want, place: PeerID) -> Effects:
-        """Join the others at this place."""
+        """Send our Join to this rendezvous peer."""
         want.place = place
         want.answer_by_s = now_s + self._spec.answer_s
         want.leave_by_s = now_s + self._spec.gather_ceiling_s + self._spec.answer_s
@@ -266,7 +268,7 @@ class Averaging:
         return [Send(place, want.join) for place in places]
 
     def _look_around(self, now_s: float, want: _Want) -> Effects:
-        """Go to a better place, if there is one now."""
+        """Switch to a higher-ranked rendezvous peer, if there is one now."""
         place = self._place(now_s, want)
         if place == want.place or self._is_better(want.place, place, want):
             return []
@@ -295,16 +297,16 @@ class Averaging:
         return [RoundAborted(key, version, reason, self._newest(now_s, key), begun)]
 
     def _newest(self, now_s: float, key: str) -> int:
-        """Return the version at which the middle one of the others is, since a few of them may lie.
+        """Return the median of the other peers' versions, which a Byzantine minority cannot set.
 
-        Who has said nothing counts as being where we are.
+        A peer that has reported none is assumed to have ours.
         """
         own, stated = self._versions[key], self._stated.get(key, {})
         others = [peer for peer in self.contacts.live(now_s) if self.contacts.named(peer)]
         return statistics.median_low([stated.get(peer, own) for peer in others] or [own])
 
     def _state(self, key: str, peer: PeerID, version: int) -> None:
-        """Remember at which version a peer says it is, for the keys that are wanted here."""
+        """Record a peer's reported version, for keys that this peer averages."""
         if key not in self._versions or not self.contacts.named(peer):
             return
         stated = self._stated.setdefault(key, {})
@@ -319,11 +321,11 @@ class Averaging:
         return self.accounts[key]
 
     def _passed(self, key: str, version: int) -> int | None:
-        """Return our version when that one is behind us, or never was ahead of us: nobody need come here for it."""
+        """Return our version if it is later than `version`, whose round is then obsolete."""
         newest = self._versions.get(key)
         return newest if newest is not None and newest > version else None
 
-    # --- what comes ---
+    # --- messages ---
 
     def _receive(self, now_s: float, peer: PeerID, message: Message) -> Effects:
         match message:
@@ -350,7 +352,7 @@ class Averaging:
                 return [*self._meetings.lose(now_s, peer, message.round_id)]
             case Begin() | Have() | Trouble() | Prepare() | Promise() | Leaving():
                 round_ = self._round(message.round_id)
-                if round_ is None:  # of the past, or not ours: nobody can be blamed for that
+                if round_ is None:  # it may have been forgotten, so the sender is not blamed
                     return []
                 return round_.receive(now_s, peer, message)
             case _:
@@ -366,7 +368,7 @@ class Averaging:
         return [*self._meetings.join(now_s, peer, join)]
 
     def _wanted(self, key: str, version: int) -> _Want | None:
-        """Return the want for which nothing is agreed yet."""
+        """Return the request for this round, unless it has a group already."""
         want = self._wants.get(key)
         return (
             want
@@ -388,7 +390,7 @@ class Averaging:
         return self._go_to(now_s, want, hint)
 
     def _sent_away(self, now_s: float, peer: PeerID, message: Late | Alone, why: str) -> Effects:
-        """The place has no group for us; what others say of this round does not count."""
+        """Abort the round if its rendezvous peer has no group for us. Other senders are ignored."""
         want = self._wants.get(message.key)
         if want is None or want.join.version != message.version:
             return []
@@ -414,7 +416,7 @@ class Averaging:
         return []
 
     def _called_to(self, now_s: float, want: _Want, place: PeerID) -> None:
-        """Others meet at a later place."""
+        """Record that others have joined at a lower-ranked rendezvous peer."""
         want.callers.add(place)
         want.ask_at_s = min(want.ask_at_s, now_s + self._spec.gather_floor_s / 2)
 
@@ -426,7 +428,7 @@ class Averaging:
         if not self._is_sound(form):
             return [Blame(peer, "formed an invalid group")]
         if peer not in want.asked or not self._is_ours(form, want.join):
-            # A stranger, or who was asked by a former life of ours: not to be told apart, and in no case followed.
+            # This is unsolicited, or answers a Join from before a restart. Both look the same.
             self._account(form.key).invitations_refused += 1
             return [Send(peer, Decline(round_id))]
         agreed = want.round
@@ -447,7 +449,7 @@ class Averaging:
         return want.round.agree()
 
     def _is_sound(self, form: Form) -> bool:
-        """Tell whether this can be a group at all: sorted, not too large, its weights are some."""
+        """Tell whether a group is sorted, within the size limit, and has valid weights."""
         peers = [member.peer for member in form.members]
         weights = [member.weight for member in form.members]
         return (
@@ -457,7 +459,7 @@ class Averaging:
         )
 
     def _is_ours(self, form: Form, join: Join) -> bool:
-        """Tell whether we are in it as we said."""
+        """Tell whether the group lists this peer exactly as in its Join."""
         own = Member(self._own, join.weight, join.bandwidth, join.note)
         return form.layout == join.layout and own in form.members
 
@@ -465,7 +467,7 @@ class Averaging:
         spec, usual_s = self._spec, self._usual_s.get(key, self._expected_s)
         return min(max(_PATIENCE * usual_s, spec.exchange_floor_s), self._ceiling_s[key])
 
-    # --- time, and ends ---
+    # --- timeouts and ending ---
 
     def _lose(self, now_s: float, peer: PeerID) -> Effects:
         self.contacts.down(now_s, peer)
@@ -478,7 +480,7 @@ class Averaging:
         return effects
 
     def _pass_over(self, now_s: float, want: _Want) -> Effects:
-        """The place does not answer: take the next one. Nobody passes over itself."""
+        """Skip an unresponsive rendezvous peer and try the next. A peer never skips itself."""
         if want.place != self._own:
             want.excluded.add(want.place)
         return self._go_to(now_s, want, self._place(now_s, want))
@@ -498,7 +500,7 @@ class Averaging:
         return effects
 
     def _end_rounds(self, now_s: float) -> Effects:
-        """Tell of the rounds that this event has ended."""
+        """Report the rounds that have ended, and forget those whose mean all members hold."""
         effects: Effects = []
         for want in list(self._wants.values()):
             round_ = want.round
@@ -537,7 +539,7 @@ class Averaging:
         return [done, *self._keep(now_s, round_)]
 
     def _give_up(self, now_s: float, want: _Want, round_: Round) -> Effects:
-        """A round that never began leads to another group; one that did is the end of this version here."""
+        """Look for another group if the round never started. Otherwise abort this version."""
         effects = self._keep(now_s, round_)
         if round_.begun_s is None:
             want.round = None
@@ -555,7 +557,7 @@ class Averaging:
         self._usual_s[key] = usual_s + _USUAL_SHARE * (seconds - usual_s)
 
     def _keep(self, now_s: float, round_: Round) -> Effects:
-        """Answer others about this round for a while."""
+        """Keep an ended round for a while, to answer slower members."""
         linger_s = round_.limit_s + 4 * self._spec.answer_s
         self._ended[round_.round_id] = _Ended(round_, now_s + linger_s)
         of_key = [i for i, e in self._ended.items() if e.round.form.key == round_.form.key]

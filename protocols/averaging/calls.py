@@ -1,11 +1,12 @@
-"""What members ask of each other while they exchange vectors: calls with one answer each, under the service `averaging`.
+"""The RPCs of an all-reduce, under the service `averaging`.
 
-| request, tensors | answer, tensors |
-|---|---|
-| ChunkCall, the caller's values of one chunk of the answerer's part | nothing, the mean of that chunk over all members; in a verified run with the last one a signature under the whole part |
-| MeanCall | nothing, one chunk of a finished mean, as its owner encoded it |
+| Request | Its tensors | Response |
+|---|---|---|
+| ChunkCall | The caller's values of one chunk of the callee's shard | The mean of that chunk |
+| MeanCall | None | One chunk of a finished mean, as its owner encoded it |
 
-A chunk is sent as its codec says (`swarm.averaging.codecs`), both ways.
+In a verified run, responses also carry the owner's signature of the whole shard. Chunks are encoded
+in both directions (`swarm.averaging.codecs`).
 """
 
 from __future__ import annotations
@@ -22,22 +23,22 @@ ChunkIndex = Annotated[int, Range(0, 1 << 20)]
 
 @dataclass(frozen=True, slots=True)
 class ChunkCall:
-    """Add this to your part, and give me the mean."""
+    """Contributes one chunk to the callee's shard, and requests its mean."""
 
     round_id: Digest
     exchange: Attempt
     chunk: ChunkIndex
-    """Of the answerer's part."""
+    """The index within the callee's shard."""
 
 
 @dataclass(frozen=True, slots=True)
 class MeanCall:
-    """Give me a chunk of the mean that you hold."""
+    """Requests one chunk of a finished mean."""
 
     round_id: Digest
     exchange: Attempt
     part: MemberIndex
-    """Whose part, by its place in the exchange's group."""
+    """The shard, by its owner's position in the exchange's group."""
     chunk: ChunkIndex
 
 
@@ -52,7 +53,7 @@ def encode_call(message: CallMessage) -> dict[str, Any]:
 
 
 def is_call(data: Any) -> bool:
-    """Tell whether this claims to be one of these, and not a message of the core."""
+    """Tell whether this is tagged as a call, rather than as a message for the core."""
     return isinstance(data, dict) and isinstance(data.get("tag"), str) and data["tag"] in _TAGS
 
 

@@ -1,4 +1,4 @@
-"""The peers that may take part, and the rendezvous peer ("meeting place") of each round.
+"""The peers that may take part, and the rendezvous peer of each round (`place` in the code).
 
 The rendezvous peer collects the joins and forms the groups. It is the first live peer in an order that
 is hashed for each round, so the role rotates and nobody can choose it. It need not be ready for the
@@ -15,15 +15,15 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 
 PEERS_PER_PLACE: Final = 64
-"""Peers that meet at one place: each costs it a stream. More of them meet at several places."""
+"""Peers per rendezvous peer, where each takes a stream. Larger runs use several."""
 _DOWN_S: Final = 30.0
-"""How long a peer that could not be reached is left out, unless it is heard."""
+"""How long an unreachable peer is skipped, unless it sends a message."""
 _HEARD_MAX: Final = 256
-"""Peers that wrote to us before the directory named them."""
+"""The limit on peers that have sent a message but are not listed in the DHT yet."""
 
 
 class Contacts:
-    """The other peers, as far as this one knows."""
+    """The other peers that this peer knows."""
 
     def __init__(self, own: PeerID) -> None:
         self._own = own
@@ -33,7 +33,7 @@ class Contacts:
         self._only: frozenset[PeerID] | None = None
         self.ignored: frozenset[PeerID] = frozenset()
         self.changes = 0
-        """Rises whenever `live` may give something new."""
+        """Increases whenever the result of `live` may have changed."""
 
     def __contains__(self, peer: PeerID) -> bool:
         return peer in self._named or peer in self._heard
@@ -42,11 +42,11 @@ class Contacts:
         return len(self._named) + len(self._heard)
 
     def named(self, peer: PeerID) -> bool:
-        """Tell whether the directory names this other peer."""
+        """Tell whether the DHT lists this peer."""
         return peer in self._named
 
     def found(self, peers: Sequence[PeerID]) -> None:
-        """Take what the directory says."""
+        """Update the peers that the DHT lists."""
         self._named = frozenset(peer for peer in peers if peer != self._own)
         self._heard = {peer: None for peer in self._heard if peer not in self._named}
         self.changes += 1
@@ -63,12 +63,12 @@ class Contacts:
         return order[group_max:] if self._only is not None else []
 
     def ignore(self, peers: frozenset[PeerID]) -> None:
-        """Neither wait for these peers, nor meet at them, nor put them in our groups."""
+        """Exclude these peers from our groups, from waits and from the rendezvous role."""
         self.changes += peers != self.ignored
         self.ignored = peers
 
     def heard(self, peer: PeerID) -> None:
-        """A peer wrote to us: it lives."""
+        """Mark a peer as live, because it has sent a message."""
         known = peer in self
         if known and peer not in self._down_until_s:
             return
@@ -80,13 +80,13 @@ class Contacts:
         self.changes += 1
 
     def down(self, now_s: float, peer: PeerID) -> None:
-        """A peer could not be reached."""
+        """Mark a peer as unreachable."""
         if peer in self:
             self._down_until_s[peer] = now_s + _DOWN_S
             self.changes += 1
 
     def live(self, now_s: float) -> list[PeerID]:
-        """Return the others that may answer, in PeerID order."""
+        """Return the other peers that are presumed live, in PeerID order."""
         over = [peer for peer, until_s in self._down_until_s.items() if until_s <= now_s]
         for peer in over:
             del self._down_until_s[peer]
@@ -97,7 +97,7 @@ class Contacts:
     def place(
         self, now_s: float, key: str, version: int, *, excluded: Collection[PeerID] = ()
     ) -> PeerID:
-        """Return where we meet the others for this round.
+        """Return our rendezvous peer for this round.
 
         Args:
           excluded: peers that did not answer for this round.
@@ -107,7 +107,10 @@ class Contacts:
         return place_of(self._own, places, key, version)
 
     def expected(self, now_s: float, key: str, version: int) -> frozenset[PeerID]:
-        """Return who should come to us, if everybody knows the same peers; anybody may, when we are no place in our own view."""
+        """Return the peers that should join here, if all have the same contacts.
+
+        If this peer does not consider itself a rendezvous peer, that is every live peer.
+        """
         everybody = [self._own, *self.live(now_s)]
         places = first_places(everybody, key, version)
         if self._own not in places or len(places) == 1:
@@ -118,27 +121,27 @@ class Contacts:
 
 
 def first_places(peers: Collection[PeerID], key: str, version: int) -> list[PeerID]:
-    """Return the places of a round, as many as its peers need."""
+    """Return the rendezvous peers of a round, one per `PEERS_PER_PLACE` peers."""
     count = math.ceil(len(peers) / PEERS_PER_PLACE)
     return sorted(peers, key=lambda peer: rank(peer, key, version))[:count]
 
 
 def place_of(peer: PeerID, places: Sequence[PeerID], key: str, version: int) -> PeerID:
-    """Return the place of one peer: when a place is added or missing, only few peers change theirs."""
+    """Choose a peer's rendezvous peer by hashing, so that adding or losing one moves few peers."""
     return min(places, key=lambda place: _hash(b"place", key, version, peer + place))
 
 
 def rank(peer: PeerID, key: str, version: int) -> bytes:
-    """Return where a peer stands in the order of this round; smaller is earlier."""
+    """Return a peer's sort key for this round. The smallest ranks highest."""
     return _hash(b"rank", key, version, peer)
 
 
 def draw_groups(
     peers: Collection[PeerID], key: str, version: int, group_max: int
 ) -> list[list[PeerID]]:
-    """Deal peers into groups of even sizes, each in PeerID order. Drawn anew for each round, so that all mix.
+    """Split peers into groups of similar size, each in PeerID order, differently in each round.
 
-    No group has more than `group_max` members, but for one that takes in a peer which would be alone.
+    A group exceeds `group_max` only to include a peer that would otherwise be alone.
     """
     order = sorted(peers, key=lambda peer: _hash(b"draw", key, version, peer))
     count = max(1, math.ceil(len(order) / group_max))

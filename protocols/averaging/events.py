@@ -26,17 +26,17 @@ from murmura.protocols.ids import PeerID
 
 @dataclass(frozen=True, slots=True)
 class RoundWanted:
-    """Average our vector of this version. Ends with RoundFinished or RoundAborted; one at a time for a key."""
+    """Requests a round, one at a time per key. It ends with RoundFinished or RoundAborted."""
 
     now_s: float
     key: str
     version: int
-    """Larger than any whose round has begun here under this key."""
+    """Must exceed every version whose round has started here under this key."""
     layout: bytes
     weight: float
     bandwidth: float = 0.0
     expected_s: float = math.inf
-    """What an exchange takes over slow lines: as long as none has shown it."""
+    """The estimated duration of an exchange on slow links, used until one has been measured."""
     note: bytes = b""
     slowest_s: float = 0.0
     """The time of an exchange at the lowest accepted bandwidth. May exceed `exchange_ceiling_s`."""
@@ -53,7 +53,7 @@ class Gathering:
 
 @dataclass(frozen=True, slots=True)
 class RoundCancelled:
-    """Nobody waits for this round here any more. No answer."""
+    """The caller no longer waits for this round. Neither RoundFinished nor RoundAborted follows."""
 
     now_s: float
     key: str
@@ -61,18 +61,18 @@ class RoundCancelled:
 
 @dataclass(frozen=True, slots=True)
 class MeanReady:
-    """The whole mean of an exchange is here, by an exchange or fetched."""
+    """The shell holds the whole mean of an exchange, which it took part in or fetched."""
 
     now_s: float
     round_id: bytes
     exchange: int
     digests: tuple[bytes, ...]
-    """Of its parts, in the order of the exchange's members."""
+    """The hashes of its shards, in member order."""
 
 
 @dataclass(frozen=True, slots=True)
 class ExchangeFailed:
-    """An exchange, or fetching its mean, cannot be finished because of one member."""
+    """An exchange, or the fetch of its mean, failed because of one member."""
 
     now_s: float
     round_id: bytes
@@ -91,28 +91,31 @@ AveragingEvent: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class StartExchange:
-    """Exchange vectors among these members; answer MeanReady or ExchangeFailed. Ends any earlier exchange of the round."""
+    """All-reduce among these members, and cancel any earlier exchange of the round.
+
+    Answer: MeanReady or ExchangeFailed.
+    """
 
     round_id: bytes
     exchange: int
     key: str
     version: int
     members: tuple[Member, ...]
-    """In PeerID order; part i is the i-th one's."""
+    """In PeerID order. Member i owns shard i."""
     deadline_s: float
-    """How long it may take, in seconds; then whoever has not delivered is the one to name."""
+    """The timeout. ExchangeFailed then names a member that has not delivered."""
 
 
 @dataclass(frozen=True, slots=True)
 class FetchMean:
-    """Get the mean of a finished exchange from those who hold it; answer MeanReady or ExchangeFailed."""
+    """Fetch a finished exchange's mean from its holders. Answer: MeanReady or ExchangeFailed."""
 
     round_id: bytes
     exchange: int
     key: str
     version: int
     members: tuple[Member, ...]
-    """Of the exchange."""
+    """The members of that exchange."""
     digests: tuple[bytes, ...]
     holders: tuple[PeerID, ...]
     deadline_s: float
@@ -122,48 +125,48 @@ class FetchMean:
 
 @dataclass(frozen=True, slots=True)
 class Phases:
-    """What a round took, in seconds, in each of its phases."""
+    """The duration of each phase of a round, in seconds."""
 
     gathering_s: float
-    """From wanting it to the group's list."""
+    """From the request until the group's Form."""
     agreeing_s: float
-    """From the list to the first attempt's begin."""
+    """From the Form until the first attempt starts."""
     averaging_s: float
-    """From there to the end."""
+    """From then until the round ends."""
 
 
 @dataclass(frozen=True, slots=True)
 class RoundFinished:
-    """The mean of this exchange is the average, for everybody who finishes this round."""
+    """The round is committed: every member that finishes it has the mean of this exchange."""
 
     round_id: bytes
     key: str
     version: int
     exchange: int
     members: tuple[Member, ...]
-    """Whose vectors count."""
+    """The members whose vectors are in the mean."""
     left_out: tuple[PeerID, ...]
-    """Members of the group whose vectors do not."""
+    """The other members of the group."""
     attempts: int
     phases: Phases
 
 
 @dataclass(frozen=True, slots=True)
 class RoundAborted:
-    """Nothing was averaged here, and nothing of this round ever will be."""
+    """The round ended without a mean for this peer."""
 
     key: str
     version: int
     reason: str
     newest: int
-    """The version at which most others are, as far as is known; our own, when nothing else is."""
+    """The median of the other peers' versions. Unknown ones count as ours."""
     begun: bool
-    """Our vector may have been sent, and count for others."""
+    """Our vector may have been sent, so the others' mean may include it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetRound:
-    """Nobody will ask for anything of this round any more."""
+    """The round's data is no longer needed."""
 
     round_id: bytes
 

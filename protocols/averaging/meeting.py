@@ -1,13 +1,13 @@
-"""The rendezvous peer ("meeting place") of a round: collects joins, and forms groups that all members accept.
+"""The rendezvous peer's side of matchmaking: collects joins, and forms groups.
 
-| a group | until |
+| State | Lasts until |
 |---|---|
-| gathering | everybody is here that the directory names; or nobody came for a while (`AveragingSpec.gather_*`) |
-| forming | all members said Agree; who declines, or says nothing, is left out and the others are asked anew |
-| begun | forgotten after a while; meanwhile whoever repeats its Agree is told again to begin |
+| gathering | all expected peers have joined, or none has for a while (`AveragingSpec.gather_*`) |
+| forming | all members have sent Agree; if one declines or times out, the rest get a new Form |
+| begun | a timeout; meanwhile a repeated Agree is answered with Begin |
 
-How long nobody may come before the group is formed follows what was seen: twice the time between the first arrival and the
-last in earlier rounds, those that came too late included.
+The wait for a further peer adapts to earlier rounds. It is twice their spread: the time from the
+first arrival to the last, including late ones.
 """
 
 from __future__ import annotations
@@ -36,11 +36,13 @@ from murmura.protocols.core import Send
 from murmura.protocols.ids import PeerID
 
 MEETINGS_MAX: Final = 64
-"""At one place at a time. Keys and versions are named by others, so it must be bounded."""
+"""Concurrent meetings per rendezvous peer. Other peers choose keys and versions, so this is
+bounded.
+"""
 JOINED_MAX: Final = 512
 _CLOSED_MAX: Final = 256
 _SPREAD_SHARE: Final = 0.3
-"""Of the newest round in what is remembered of the spread."""
+"""The weight of the newest round in the moving average of the spread."""
 
 _What: TypeAlias = tuple[str, int, bytes]
 
@@ -51,25 +53,25 @@ class _Meeting:
     last_s: float
     joined: dict[PeerID, Join] = field(default_factory=dict)
     passed: set[PeerID] = field(default_factory=set)
-    """Who said that it does not come."""
+    """Peers that have replied that they will not join."""
     called: set[PeerID] = field(default_factory=set)
     expected: frozenset[PeerID] = frozenset()
     place: PeerID | None = None
-    """Where we would go ourselves."""
+    """The rendezvous peer that we would choose ourselves."""
     as_of: int = -1
-    """The state of the contacts at which these two were looked at: that takes a hash for each peer."""
+    """`Contacts.changes` when `expected` and `place` were computed, which takes a hash per peer."""
 
 
 @dataclass(slots=True)
 class _Group:
-    """One group on its way to a round."""
+    """A group that has been offered to its members."""
 
     form: Form
     until_s: float
     again_s: float
     agreed: set[PeerID] = field(default_factory=set)
     state: str = "forming"
-    """Or begun, or dissolved."""
+    """`forming`, `begun` or `dissolved`."""
 
     @property
     def peers(self) -> list[PeerID]:
@@ -77,10 +79,10 @@ class _Group:
 
 
 class Meetings:
-    """All rounds for which peers come to us.
+    """The rounds for which this peer is the rendezvous peer.
 
     Args:
-      passed: our own version under a key, when it is past the given one; else None.
+      passed: returns our version under a key if it is later than the given one, else None.
     """
 
     def __init__(
@@ -100,12 +102,12 @@ class Meetings:
         self._meetings: dict[_What, _Meeting] = {}
         self._groups: dict[bytes, _Group] = {}
         self._closed: dict[_What, float] = {}
-        """When the first peer had come to a meeting that is over."""
+        """For each closed meeting, when its first peer arrived."""
         self._spread_s: dict[str, float] = {}
 
     @property
     def wake_at_s(self) -> float:
-        """When `tick` has something to do."""
+        """The time of the next `tick`."""
         groups = (
             min(g.until_s, g.again_s) if g.state == "forming" else g.until_s
             for g in self._groups.values()
@@ -119,7 +121,7 @@ class Meetings:
         return len(self._meetings) + len(self._groups) + len(self._closed)
 
     def learn_spread(self, key: str, spread_s: float) -> None:
-        """Take what a round showed: how long after the first peer the last one came."""
+        """Update the moving average of the time from a round's first arrival to its last."""
         old_s = self._spread_s.pop(key, spread_s)
         if len(self._spread_s) >= MEETINGS_MAX:
             del self._spread_s[next(iter(self._spread_s))]
@@ -128,7 +130,7 @@ class Meetings:
     # --- gathering ---
 
     def join(self, now_s: float, peer: PeerID, join: Join) -> list[Send]:
-        """A peer has come."""
+        """Handle a Join."""
         what = join.key, join.version, join.layout
         newest = self._passed(join.key, join.version)
         group = self._group_of(peer, join.key, join.version)
@@ -155,7 +157,7 @@ class Meetings:
         return [Send(peer, noted), *called]
 
     def _make_room(self, peer: PeerID) -> bool:
-        """End a meeting of whoever is in most of them, unless this peer would be: nobody alone takes all the room."""
+        """Evict a meeting of the peer that is in the most, unless `peer` would be in as many."""
         counts = Counter(known for meeting in self._meetings.values() for known in meeting.joined)
         ((greedy, count),) = counts.most_common(1)
         if counts[peer] + 1 >= count:
@@ -165,13 +167,13 @@ class Meetings:
         return True
 
     def does_not_come(self, peer: PeerID, key: str, version: int) -> None:
-        """Who was called said that it does not come."""
+        """Record that an invited peer will not join."""
         for (its_key, its_version, _), meeting in self._meetings.items():
             if (its_key, its_version) == (key, version) and peer in meeting.called:
                 meeting.passed.add(peer)
 
     def _call(self, now_s: float, what: _What, meeting: _Meeting) -> list[Send]:
-        """Call those who have not come, once each."""
+        """Invite the expected peers that have not joined, once each."""
         key, version, _ = what
         missing = self._missing(now_s, what, meeting) - meeting.called
         meeting.called |= missing
@@ -189,7 +191,7 @@ class Meetings:
             meeting.as_of = self._contacts.changes
 
     def _due_s(self, what: _What, meeting: _Meeting) -> float:
-        """Return when the groups are formed, as far as is known now."""
+        """Return when the groups should be formed, if no further peer joins."""
         spec = self.spec
         latest_s = meeting.first_s + spec.gather_ceiling_s
         if len(meeting.joined) < 2:
@@ -202,7 +204,7 @@ class Meetings:
     # --- forming ---
 
     def tick(self, now_s: float) -> list[Send]:
-        """Form the groups that are due, and go on without members that do not answer."""
+        """Form the groups that are due, and drop members that do not respond."""
         effects: list[Send] = []
         for what, meeting in list(self._meetings.items()):
             if now_s >= self._due_s(what, meeting):
@@ -224,7 +226,7 @@ class Meetings:
         key, version, _ = what
         del self._meetings[what]
         if len(meeting.joined) < 2:
-            # Not closed: somebody may still come, and find another who comes then.
+            # The meeting stays open to later peers, which may form a group with each other.
             return [Send(peer, Alone(key, version)) for peer in meeting.joined]
         self._closed[what] = meeting.first_s
         if len(self._closed) > _CLOSED_MAX:
@@ -253,7 +255,7 @@ class Meetings:
     def _form_again(
         self, now_s: float, round_id: bytes, group: _Group, staying: Iterable[PeerID]
     ) -> list[Send]:
-        """Ask the rest anew, as another round; one that is left alone is told so."""
+        """Offer the remaining members a new group, or send Alone if only one remains."""
         self._end(now_s, group, "dissolved")
         form, stay = group.form, set(staying)
         members = tuple(member for member in form.members if member.peer in stay)
@@ -267,7 +269,7 @@ class Meetings:
         group.until_s = now_s + 4 * self.spec.answer_s
 
     def _group_of(self, peer: PeerID, key: str, version: int) -> _Group | None:
-        """Return the group to which a peer belongs; when it has begun already, the peer has yet to hear of that."""
+        """Return a peer's group. If its round has started, the peer has missed the Begin."""
         for group in self._groups.values():
             its = group.form
             wanted = group.state != "dissolved" and (its.key, its.version) == (key, version)
@@ -276,7 +278,7 @@ class Meetings:
         return None
 
     def agree(self, now_s: float, peer: PeerID, round_id: bytes) -> list[Send]:
-        """A member agrees; or repeats it, because it has not heard that the round begins."""
+        """Handle an Agree, which a member repeats until it receives Begin."""
         group = self._groups.get(round_id)
         if group is None or peer not in group.peers:
             return []
@@ -296,7 +298,7 @@ class Meetings:
         return [Send(member, begin) for member in group.peers]
 
     def lose(self, now_s: float, peer: PeerID, round_id: bytes | None = None) -> list[Send]:
-        """A member declines this round; or, with None, cannot be reached: no group waits for it."""
+        """Remove a member that has declined `round_id` or, if that is None, is unreachable."""
         effects: list[Send] = []
         for its_id, group in list(self._groups.items()):
             if group.state != "forming" or peer not in group.peers:

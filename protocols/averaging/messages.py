@@ -1,22 +1,22 @@
-"""What peers say to form a group and to agree on whom its average counts. All of it is small, and sent as casts.
+"""The messages that form a group and commit its mean. All are small, and sent one-way.
 
-| message | from, to | says |
+| Message | Direction | Meaning |
 |---|---|---|
-| Join | whoever wants a round -> the peer where it meets the others | I am here; repeated until a group is formed |
-| Noted | meeting peer -> who came | you are on the list; and where I would meet the others myself |
-| Late | meeting peer -> who came | that round is over, or was formed without you |
-| Alone | meeting peer -> who came | nobody else did |
-| Come | meeting peer -> who has not come | others are here for this round |
-| Form | meeting peer -> members | these are the group: do you agree? |
-| Agree, Decline | member -> meeting peer | |
-| Begin | who owns the attempt -> members | exchange vectors among these, or take over that finished exchange |
-| Have | member -> members | I hold the whole mean of this exchange |
-| Trouble | member -> members | this member does not deliver |
-| Prepare, Promise | who owns the next attempt <-> members | give up earlier attempts; what do you hold? |
-| Leaving | member -> members, meeting peer | I take no part any more |
+| Join | peer -> rendezvous | Requests a group; repeated until one is formed |
+| Noted | rendezvous -> peer | Acknowledges a Join, and names the sender's own rendezvous peer |
+| Late | rendezvous -> peer | The round is over, or was formed without the peer |
+| Alone | rendezvous -> peer | No other peer has joined |
+| Come | rendezvous -> missing peer | Others are waiting for this round |
+| Form | rendezvous -> members | Offers a group |
+| Agree, Decline | member -> rendezvous | Answers a Form |
+| Begin | attempt's owner -> members | Starts an exchange, or adopts the result of a finished one |
+| Have | member -> members | The sender holds the whole mean of an exchange (Paxos: accepted) |
+| Trouble | member -> members | Accuses a member of not delivering |
+| Prepare, Promise | attempt's owner <-> members | Paxos phase 1 |
+| Leaving | member -> members | The sender has left the round |
 
-A round is named by the hash of its whole Form and of who sent it: two lists of members are two rounds, also when a liar sends
-them under one number. Tags are part of the wire form: adding a message adds a tag, an old tag never changes its meaning.
+A round's ID is the hash of its Form and the sender, so a Byzantine rendezvous peer cannot give two
+member lists the same ID. Tags are part of the wire format and never change their meaning.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ Digest = Annotated[bytes, Size(32, 32)]
 Attempt = Annotated[int, Range(1, ATTEMPT_MAX)]
 MemberIndex = Annotated[int, Range(0, MEMBERS_MAX - 1)]
 Group = Annotated[tuple[MemberIndex, ...], Size(1, MEMBERS_MAX)]
-"""Members that take part in an exchange, by their places in the Form, rising. Part i of the vector is the i-th one's."""
+"""The members of an exchange, as increasing indices into the Form. The i-th one owns shard i."""
 Digests = Annotated[tuple[Digest, ...], Size(1, MEMBERS_MAX)]
-"""Of the parts of a mean, in the order of the group: equal digests, equal bits."""
+"""The hashes of a mean's shards, in group order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Member:
     peer: Annotated[PeerID, Size(2, 64)]
     weight: Annotated[float, Range(0.0, 1e12)]
     bandwidth: Annotated[float, Range(0.0, 1e12)]
-    """Bytes per second that it can send and receive, as it says; 0 is not known. Parts are cut in proportion."""
+    """Self-reported, in bytes per second; 0 if unknown. Faster members get larger shards."""
     note: Note = b""
 
 
@@ -66,7 +66,7 @@ class Join:
     key: Key
     version: Natural
     layout: Digest
-    """Of what all of a group must have in common: length of the vector, codec."""
+    """A hash of what a group must have in common, such as the vector's length and the codec."""
     weight: Annotated[float, Range(0.0, 1e12)]
     bandwidth: Annotated[float, Range(0.0, 1e12)]
     note: Note = b""
@@ -77,7 +77,7 @@ class Noted:
     key: Key
     version: Natural
     meeting: Annotated[PeerID, Size(2, 64)]
-    """Where the sender itself would go: peers whose directories differ find one place."""
+    """The sender's own rendezvous peer, so that peers with different contacts converge on one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,9 +106,9 @@ class Form:
     version: Natural
     layout: Digest
     nonce: Natural
-    """Drawn at random: the same peers in the same version are another round the second time."""
+    """Random, so that forming the same group again gives a new round ID."""
     spread_s: Annotated[float, Range(0.0, 1e6)]
-    """Between the first member's arrival and the last one's, as it was seen: what the next group should wait for."""
+    """The time from the first member's arrival to the last, which sets the next group's wait."""
     members: Annotated[tuple[Member, ...], Size(2, MEMBERS_MAX)]
     """In the order of their PeerIDs."""
 
@@ -125,7 +125,7 @@ class Decline:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """A finished exchange, as far as names go."""
+    """Identifies a finished exchange and its mean."""
 
     exchange: Attempt
     """The attempt in which the vectors were exchanged."""
@@ -138,11 +138,11 @@ class Begin:
     round_id: Digest
     attempt: Attempt
     group: Group
-    """Who exchanges vectors, when there is no result to take over."""
+    """The members that exchange vectors, if `result` is None."""
     result: Result | None = None
-    """What is taken over instead of a new exchange; it may count already."""
+    """A result to adopt instead of a new exchange. It may be committed already."""
     holders: Annotated[tuple[MemberIndex, ...], Size(0, MEMBERS_MAX)] = ()
-    """Of the result."""
+    """The members that hold `result`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,9 +170,9 @@ class Promise:
     round_id: Digest
     attempt: Attempt
     accepted: Annotated[int, Range(0, ATTEMPT_MAX)]
-    """The last attempt in which this member said Have; 0: in none."""
+    """The last attempt in which this member sent Have; 0 if none."""
     result: Result | None
-    """Of that attempt; or, with `accepted` 0, one that it holds and that nobody may rely on."""
+    """The result of that attempt or, if `accepted` is 0, one that it holds but has not accepted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +202,7 @@ _TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
 
 
 def round_id_of(form: Form, meeting: PeerID) -> bytes:
-    """Name the round that this Form of this peer begins."""
+    """Return the ID of the round that a rendezvous peer offers with this Form."""
     packed = msgpack.packb(["murmura averaging round", bytes(meeting), encode_for_peers(form)])
     return hashlib.blake2b(packed, digest_size=32).digest()
 

@@ -1,8 +1,9 @@
-"""Members with whom we could not exchange, round after round: it may be they, we, or the line between us, and nobody can tell.
+"""Repeated pairwise failures ("quarrels"), for which either peer or their link may be at fault.
 
-Each such round costs everybody the time until one of the two is left out. So after `FAILURES` in a row both say so at the begin
-of the next rounds, and one of them is left out at once, drawn anew each time: whoever holds up another one on purpose is out as
-often as it. After some rounds, twice as many each time, they try again.
+Each failure delays the whole group until one of the pair is left out. After `FAILURES` in a row,
+both therefore report Trouble as soon as a round starts, and a random one is left out at once. A
+peer that stalls another on purpose is left out as often as its victim. The pair retries with
+exponential backoff.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 
 FAILURES: Final = 2
-"""One may be a hiccup."""
+"""A single failure may be transient."""
 APART_MAX: Final = 64
-"""Rounds."""
+"""The longest backoff, in rounds."""
 KNOWN_MAX: Final = 256
 
 
@@ -24,11 +25,11 @@ KNOWN_MAX: Final = 256
 class _Quarrel:
     failures: int = 0
     apart: int = 0
-    """Rounds left in which we do not try."""
+    """The remaining rounds of the backoff."""
 
 
 class Quarrels:
-    """One peer's."""
+    """One peer's failures with each other peer."""
 
     def __init__(self) -> None:
         self._known: dict[PeerID, _Quarrel] = {}
@@ -38,15 +39,15 @@ class Quarrels:
 
     @property
     def apart(self) -> frozenset[PeerID]:
-        """With whom we do not try to exchange in the next round."""
+        """The peers to avoid in the next round."""
         return frozenset(peer for peer, quarrel in self._known.items() if quarrel.apart)
 
     def learn(self, exchanged: Collection[PeerID], troubled: Collection[PeerID]) -> None:
-        """Take how a round went.
+        """Record the outcome of a round.
 
         Args:
           exchanged: members whose vectors were averaged with ours.
-          troubled: members that we missed something from, or that say so of us.
+          troubled: members that we accused, or that accused us.
         """
         for peer in exchanged:
             self._known.pop(peer, None)
@@ -63,6 +64,6 @@ class Quarrels:
             del self._known[next(iter(self._known))]
 
     def try_again(self) -> None:
-        """Too few were left for a round: it is better to try."""
+        """End all backoffs, because a round was aborted and may have lacked members."""
         for quarrel in self._known.values():
             quarrel.apart = 0

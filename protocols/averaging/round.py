@@ -1,32 +1,40 @@
-"""One round, as one member of its group sees it: which vectors count is agreed on, whoever vanishes.
+"""Consensus on which vectors a round's mean includes, as one member runs it.
 
-The rule. A group has n members and never gets others. An **attempt** has a number and one owner, who alone may begin it: the
-meeting place owns attempt 1, and the members own 2, 3, ... in PeerID order, again and again. In an attempt the members named in
-its Begin exchange vectors. Whoever holds the whole mean says Have to all. **What more than n / 2 members say Have to, in one
-attempt, counts, and nothing else ever does**: everybody finishes with that exchange, over its members.
+A group has n fixed members. Each **attempt** has a number and one owner, which alone may start it.
+The rendezvous peer owns attempt 1, and the members own 2, 3, ... in PeerID order, cyclically. The
+members named in an attempt's Begin exchange vectors, and each broadcasts Have once it holds the
+whole mean. **A result is committed if, and only if, more than n / 2 members send Have for it in one
+attempt.**
 
-When a member does not deliver, whoever misses it says Trouble to all, and the owner of the next attempt takes over (when it
-is lost as well, the one after it). It sends Prepare; a member's Promise not to say Have in an earlier attempt any more
-carries what the member holds. With the promises of more than n / 2 the owner decides:
-  - somebody has said Have before: the result of the last attempt in which anybody did is taken over, because it may count
-    already. Who lacks it fetches it from those who hold it;
-  - nobody has, but somebody holds a whole mean: it is taken over, because that is cheaper than exchanging again;
-  - else those who promised exchange anew, without those in trouble. Whoever is left out still gets the mean.
-This is Paxos (Lamport 1998) with one change: to accept a value, a member must hold it. So two results of one round never both
-count; half of a group, or more, that vanishes or is cut off costs the round, which then changes nothing at those left. Of a
-group of two both must stay. A member that gives two sums of its part, and says Have to both, can split a round: in verified
-rounds it signs them, and is found out.
+If a member fails to deliver, the affected members broadcast Trouble, and the next live owner sends
+Prepare. A member's Promise reports the result that it holds, and rules out Have for earlier
+attempts. With promises from more than n / 2 members, the owner chooses:
 
-A member that lies about results is noticed when hashes of parts differ: then whoever owned that part is in trouble, and the
-exchange begins anew without it. A member that accuses others falsely costs attempts, and is left out itself when it is in
-trouble with more than one, or again and again with one (`quarrels`). One that prepares attempts and begins none is heard twice, and can use up only some of their numbers:
-it delays a round, and does not end it.
+- If a member has sent Have, the result of the latest such attempt is adopted, because it may be
+  committed already. Members that lack it fetch it from its holders.
+- Otherwise, if a member holds a whole mean, that is adopted, which is cheaper than an exchange.
+- Otherwise the members that promised exchange again, without one of each pair in Trouble. Members
+  that are left out still get the mean.
 
-| state | waits for | ends |
+This is Paxos (Lamport 1998) with one change: a member must hold a value to accept it. At most one
+result is committed. If half of the group or more is lost, the rest abort and nothing changes, so a
+group of two needs both.
+
+Byzantine members:
+
+- One that sends two sums of its shard, and Have for both, can split a round. In a verified run,
+  its signatures prove this.
+- If the hashes of a shard differ, its owner is accused and the exchange is repeated without it.
+- A false accuser costs attempts. It is left out itself if it is in dispute with several members,
+  or repeatedly with one (`quarrels`).
+- One that prepares attempts without starting them is followed twice, and can use up only some
+  attempt numbers. It can delay a round, but not abort it.
+
+| State | Waits for | Ends |
 |---|---|---|
-| agreed | Begin or Prepare; repeats Agree | after a while: the member looks for another group |
-| begun | the mean, more than n / 2 Have | finished; or given up: too few are left, too many attempts, too late |
-| ended | answers with what it holds | everybody holds the mean, or a while passed |
+| agreed | Begin or Prepare; repeats Agree | on a timeout; the member looks for another group |
+| begun | the mean, and a quorum of Have | finished, or aborted: too few members, too many attempts, timeout |
+| ended | nothing; answers slower members | when all hold the mean, or on a timeout |
 """
 
 from __future__ import annotations
@@ -70,18 +78,18 @@ from murmura.protocols.ids import PeerID
 
 Effects: TypeAlias = list[AveragingEffect]
 _ATTEMPTS_OF_TIME: Final = 3
-"""A round may take as long as so many exchanges."""
+"""A round's timeout, as a multiple of an exchange's."""
 _AHEAD: Final = 8
-"""A member may have missed so many attempts, besides those of owners that are passed over."""
+"""Attempts that a member may have missed, besides those of skipped owners."""
 MEMBERS_TO_SPARE: Final = 2
-"""Of a group of two both are needed."""
+"""A group of this size needs all its members, so none is avoided."""
 _IDLE_MAX: Final = 2
-"""Attempts that an owner may prepare and not begin."""
+"""Attempts that an owner may prepare without starting them."""
 
 
 @dataclass(slots=True)
 class _Proposal:
-    """An attempt of ours."""
+    """An attempt that this member owns."""
 
     attempt: int
     until_s: float
@@ -91,12 +99,12 @@ class _Proposal:
 
 
 class Round:
-    """A member's part in one round.
+    """One member's state in one round.
 
     Args:
-      limit_s: what an exchange may take.
-      apart: with whom we do not try to exchange (`quarrels`).
-      refused: with whom we exchange in no attempt, except as a pair.
+      limit_s: the timeout of an exchange.
+      apart: peers to avoid in the first attempt (`quarrels`).
+      refused: peers to avoid in every attempt. Neither applies in a group of two.
     """
 
     def __init__(
@@ -125,37 +133,39 @@ class Round:
         self._refused = {self._index[peer] for peer in refused} - {self._own}
         self.begun_s: float | None = None
         self.entered_s = now_s
-        """When the newest attempt began."""
+        """When the newest attempt started."""
         self.finished: Result | None = None
-        """What counts, once it is known and held here."""
+        """The committed result, once it is held here."""
         self.given_up: str | None = None
-        """Why the round is over without a result."""
+        """The reason, if the round was aborted."""
         self.attempts = 0
         self._attempt = 0
-        """The newest that has begun here."""
+        """The newest attempt that has started here."""
         self._promised = 0
-        """We say Have in no attempt before this one."""
+        """We send no Have for an earlier attempt than this."""
         self._begin: Begin | None = None
         self._groups: dict[int, tuple[int, ...]] = {}
-        """Of the exchanges that were begun here."""
+        """By attempt: the group of each exchange that has started."""
         self._held: Result | None = None
         self._accepted = 0
-        """The last attempt in which we said Have, to `_held`."""
+        """The last attempt in which we sent Have, for `_held`."""
         self._fetching: Result | None = None
         self._exchanging = 0
-        """The attempt whose exchange is under way here."""
+        """The attempt whose exchange is in flight here."""
         self._patient_until_s: float | None = None
-        """Until then we go on with it though others have the mean already."""
+        """Until then we continue that exchange, although its mean is committed and could be
+        fetched.
+        """
         self._decided: Result | None = None
         self._haves: dict[int, dict[int, Result]] = {}
         self._holders: dict[int, Result] = {}
         self._answered_s: dict[int, float] = {}
         self._troubles: set[tuple[int, int]] = set()
-        """(who misses something, from whom)."""
+        """(accuser, accused) pairs."""
         self._dead: set[int] = set()
         self._left: set[int] = set()
         self._idle: Counter[int] = Counter()
-        """Attempts that a member has prepared, and begun none since."""
+        """By member: the attempts that it has prepared since it last started one."""
         self._proposal: _Proposal | None = None
         self._awaited = 0
         """The attempt whose owner should act."""
@@ -167,7 +177,7 @@ class Round:
 
     @property
     def wake_at_s(self) -> float:
-        """When it wants its next tick, as long as it is not over."""
+        """The time of the next `tick`, until the round is over."""
         return min(self._resend_at_s, self._act_at_s, self._end_at_s)
 
     @property
@@ -176,7 +186,7 @@ class Round:
 
     @property
     def all_hold(self) -> bool:
-        """Whether every member that is left holds what counts: nobody will ask us for it."""
+        """Whether all remaining members hold the committed mean, so that none will fetch it."""
         held = {index for index, result in self._holders.items() if result == self.finished}
         return held | self._left | {self._own} == set(range(len(self._peers)))
 
@@ -185,13 +195,13 @@ class Round:
 
     @property
     def left_out(self) -> tuple[PeerID, ...]:
-        """Members whose vectors do not count."""
+        """The members whose vectors are not in the mean."""
         assert self.finished is not None
         return tuple(p for index, p in enumerate(self._peers) if index not in self.finished.group)
 
     @property
     def troubled(self) -> frozenset[PeerID]:
-        """Members that live, and that we missed something from, or that say so of us."""
+        """The live members that we accused, or that accused us."""
         pairs = (pair for pair in self._troubles if self._own in pair)
         others = {a if b == self._own else b for a, b in pairs}
         return frozenset(self._peers[index] for index in others - self._dead)
@@ -201,18 +211,18 @@ class Round:
         return self._spec.answer_s / 3
 
     def agree(self) -> Effects:
-        """Say to the meeting place that we take part."""
+        """Accept the rendezvous peer's Form."""
         return [Send(self.meeting, Agree(self.round_id))]
 
     def leave(self, reason: str) -> Effects:
-        """Take no part any more."""
+        """Abort the round, and tell the other members."""
         self.given_up = reason
         return self._tell(Leaving(self.round_id))
 
-    # --- what comes ---
+    # --- messages ---
 
     def receive(self, now_s: float, peer: PeerID, message: RoundMessage) -> Effects:
-        """Take a message about this round."""
+        """Handle a message about this round."""
         if isinstance(message, Begin):
             return self._receive_begin(now_s, peer, message)
         sender = self._index.get(peer)
@@ -251,7 +261,7 @@ class Round:
         return self._enter(now_s, begin)
 
     def _enter(self, now_s: float, begin: Begin) -> Effects:
-        """Take part in an attempt."""
+        """Enter an attempt."""
         self._begin_round(now_s)
         self._idle.pop(self._index.get(self._owner(begin.attempt), -1), None)
         self._begin = begin
@@ -290,9 +300,9 @@ class Round:
             self._end_at_s = now_s + _ATTEMPTS_OF_TIME * self.limit_s + 4 * self._spec.answer_s
 
     def _fetch(self, result: Result, holders: Iterable[int]) -> Effects:
-        """Get a mean from those who hold it."""
+        """Fetch a mean from its holders."""
         there = [index for index in holders if index != self._own and index not in self._left]
-        # When we miss something from all of them, it was our line: they are asked again after a while.
+        # If all holders have failed us, our own link is the likely cause, so they are retried.
         usable = [index for index in there if (self._own, index) not in self._troubles] or there
         if self._fetching == result or not usable:
             return []
@@ -312,10 +322,10 @@ class Round:
             )
         ]
 
-    # --- holding, and agreeing ---
+    # --- accepting and committing ---
 
     def mean_ready(self, now_s: float, exchange: int, digests: tuple[bytes, ...]) -> Effects:
-        """The shell holds the whole mean of an exchange, and no other from now on."""
+        """Record that the shell holds this exchange's whole mean, in place of any earlier one."""
         self._exchanging = 0
         fetched = self._fetching
         if fetched is not None and (fetched.exchange, fetched.digests) == (exchange, digests):
@@ -331,7 +341,7 @@ class Round:
             return []
         self._fetching = None
         if result != self._held:
-            # What we said Have to before was overtaken: an exchange begins anew only when nothing counts yet.
+            # Our earlier Have is obsolete: a new exchange starts only if nothing is committed.
             self._held, self._accepted = result, 0
         effects: Effects = []
         begin = self._begin
@@ -342,7 +352,7 @@ class Round:
         return effects + self._settle(now_s)
 
     def _accept(self, now_s: float) -> Effects:
-        """Say Have to what we hold."""
+        """Broadcast Have for the result that we hold."""
         assert self._held is not None
         self._accepted = self._attempt
         self._haves.setdefault(self._attempt, {})[self._own] = self._held
@@ -365,12 +375,12 @@ class Round:
             effects += self._in_trouble(now_s, owner) if owner != self._own else []
         begin = self._begin
         if begin is not None and begin.result is None and self._own not in begin.group:
-            # We were left out, and they are done: whatever we do not hear of soon we have to ask for.
+            # The exchange finished without us. Act soon if no quorum of Have follows.
             self._act_at_s = min(self._act_at_s, now_s + self._spec.answer_s)
         return effects + self._settle(now_s)
 
     def _answer(self, now_s: float, sender: int) -> Effects:
-        """Tell who may lag behind what we said Have to: not at once again, or two that have finished would answer each other."""
+        """Repeat our Have to a lagging member, rate-limited so that two finished ones do not loop."""
         if now_s < self._answered_s.get(sender, -math.inf) + self._pause_s / 2:
             return []
         self._answered_s[sender] = now_s
@@ -379,7 +389,7 @@ class Round:
         return [Send(self._peers[sender], have)] if self._accepted else []
 
     def _settle(self, now_s: float) -> Effects:
-        """See whether something counts by now."""
+        """Finish, or fetch the mean, if a result has a quorum."""
         if self.over:
             return []
         for haves in self._haves.values():
@@ -396,7 +406,10 @@ class Round:
         return self._fetch(self._decided, self._holding(self._decided))
 
     def _is_patient(self, now_s: float) -> bool:
-        """Wait for our own exchange as long again as the fastest took: all parts are summed, and most of the mean is here."""
+        """Tell whether to keep waiting for our own exchange, which has most of the committed mean.
+
+        It gets as much time again as the round took to commit.
+        """
         if self._patient_until_s is None:
             took_s = now_s - (self.begun_s if self.begun_s is not None else now_s)
             self._patient_until_s = now_s + max(took_s, self._spec.answer_s)
@@ -410,18 +423,18 @@ class Round:
 
     @property
     def _attempts_end(self) -> int:
-        """No attempt has a number beyond this: each owner may pass over all the others, and fewer than half may use numbers up."""
+        """The highest valid attempt. Owners may skip each other, and a minority may waste numbers."""
         members = len(self._peers)
         wasted = _IDLE_MAX * (members // 2) * (2 * members + _AHEAD)
         return min(ATTEMPT_MAX, 1 + self._spec.attempts_max * members + wasted)
 
     def _is_far_ahead(self, attempt: int) -> bool:
-        """Tell whether nobody honest could want an attempt of this number yet."""
+        """Tell whether no honest member could have reached this attempt yet."""
         newest = max(self._promised, self._attempt, 1)
         return attempt > newest + 2 * len(self._peers) + _AHEAD
 
     def failed(self, now_s: float, exchange: int, peer: PeerID) -> Effects:
-        """The shell cannot finish an exchange, or fetch its mean, because of this member."""
+        """Handle an exchange or a fetch that failed because of this member."""
         index = self._index[peer]
         if index == self._own:
             return self.leave("this node is too slow")
@@ -440,7 +453,7 @@ class Round:
         if self._decided is not None:
             return self._settle(now_s)
         effects = self._tell(Trouble(self.round_id, max(1, self._attempt), accused))
-        if self._promised <= self._attempt:  # else the next attempt is on its way
+        if self._promised <= self._attempt:  # otherwise the next attempt is being prepared already
             effects += self._go_on(now_s)
         return effects
 
@@ -457,7 +470,7 @@ class Round:
         return self._go_on(now_s)
 
     def lose(self, now_s: float, peer: PeerID) -> Effects:
-        """The transport lost a member: nobody waits for it to take over."""
+        """Mark a member as unreachable, so that its attempts are skipped."""
         index = self._index.get(peer)
         if index is None or self.over:
             return []
@@ -480,11 +493,11 @@ class Round:
         return effects
 
     def _go_on(self, now_s: float) -> Effects:
-        """Have the next attempt begin: by us, or by whoever owns it."""
+        """Prepare the next attempt if we own it, or else wait for its owner."""
         proposal = self._proposal
         newest = max(self._promised, self._attempt, 1)
         if proposal is not None and proposal.begin is None and proposal.attempt == newest:
-            return []  # ours is on its way
+            return []  # we are preparing it already
         attempt = newest + 1
         while self._index[self._owner(attempt)] in self._dead - {self._own}:
             attempt += 1
@@ -497,7 +510,7 @@ class Round:
             self._act_at_s = now_s + self._spec.answer_s
         return []
 
-    # --- attempts of ours ---
+    # --- our own attempts ---
 
     def _propose(self, now_s: float, attempt: int) -> Effects:
         self._promised = attempt
@@ -536,12 +549,12 @@ class Round:
         if not is_sound(promise, len(self._peers), self._quorum):
             return [Blame(self._peers[sender], "sent an invalid promise")]
         if proposal.begin is not None:
-            return [Send(self._peers[sender], proposal.begin)]  # it did not hear of it
+            return [Send(self._peers[sender], proposal.begin)]  # it has missed the Begin
         proposal.promises[sender] = promise
         return self._conclude_if_all(now_s)
 
     def _conclude_if_all(self, now_s: float) -> Effects:
-        """Begin our attempt as soon as everybody that lives has promised."""
+        """Start our attempt once all live members have promised."""
         proposal = self._proposal
         if proposal is None or proposal.begin is not None or proposal.attempt < self._promised:
             return []
@@ -551,7 +564,7 @@ class Round:
         return self._conclude(now_s, proposal)
 
     def _conclude(self, now_s: float, proposal: _Proposal) -> Effects:
-        """Decide what our attempt is about, from the promises of more than half."""
+        """Choose and broadcast our attempt's Begin, from a quorum of promises."""
         begin = what_to_begin(
             self.round_id,
             proposal.attempt,
@@ -568,7 +581,7 @@ class Round:
     # --- time ---
 
     def tick(self, now_s: float) -> Effects:
-        """Repeat what may be lost, and go on without who does not act. Not called once it is over."""
+        """Resend messages that may be lost, and handle timeouts. Not called once the round is over."""
         if now_s >= self._end_at_s:
             return self.leave("it took too long")
         effects: Effects = []
@@ -594,7 +607,7 @@ class Round:
         return []
 
     def _act(self, now_s: float) -> Effects:
-        """Waiting was in vain: take the next way."""
+        """Handle a timeout in the current state."""
         if self.begun_s is None:
             return self.leave("the exchange never started")
         self._act_at_s = now_s + self._spec.answer_s
@@ -607,7 +620,7 @@ class Round:
             proposal.asked_again = True
             return []
         if self._decided is not None:
-            return self._settle(now_s)  # a fetch on its way goes on: the shell bounds it
+            return self._settle(now_s)  # a fetch in flight continues, and the shell bounds it
         if self._awaited:
             self._dead.add(self._index[self._owner(self._awaited)])
         return self._go_on(now_s)

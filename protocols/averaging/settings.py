@@ -1,4 +1,4 @@
-"""How peers form groups and how long they wait for each other: what a run file's table may say of group averaging."""
+"""The group size and timeouts of averaging."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from murmura.protocols.schema import Range, SchemaError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AveragingSpec:
-    """Group averaging: sizes of groups, and bounds on every wait. Between its bounds a wait follows what was seen."""
+    """Group sizes and bounds on every wait. Within its bounds, a wait adapts to earlier rounds."""
 
     group_max: Annotated[int, Range(2, 64)] = 16
-    """More peers than this average in several groups, drawn anew for each round. One more is taken rather than left alone."""
+    """More peers average in several groups, reshuffled each round. A lone extra peer joins one."""
     gather_floor_s: Annotated[float, Range(0.0, 600.0)] = 1.0
-    """The least that a group waits for further peers after the last that came, while the directory names some."""
+    """The minimum wait for further peers after the latest arrival, while the DHT lists more."""
     gather_ceiling_s: Annotated[float, Range(0.1, 3600.0)] = 60.0
-    """The longest between the first peer that comes and the group that is formed."""
+    """The maximum time from the first peer's arrival until the group is formed."""
     answer_s: Annotated[float, Range(0.05, 60.0)] = 5.0
-    """What a small message and its answer may take; who needs longer is left out."""
+    """The timeout of a small request. A slower peer is left out."""
     exchange_floor_s: Annotated[float, Range(0.1, 600.0)] = 10.0
-    """The least that an exchange of vectors is given before it is begun anew without whoever holds it up."""
+    """The minimum timeout of an exchange, after which it is repeated without the slow member."""
     exchange_ceiling_s: Annotated[float, Range(0.1, 7200.0)] = 600.0
-    """The most for a small vector. A large one may take longer, but may not stall for this long."""
+    """The maximum timeout for a small vector. A large one may take longer, but not stall this long."""
     attempts_max: Annotated[int, Range(1, 64)] = 8
-    """After so many attempts a round is given up."""
+    """A round is aborted after this many attempts."""
     weight_max: Annotated[float, Range(0.0, 1e12)] = 1e6
-    """A larger weight is a lie, or a mistake: with it one peer alone would be the average."""
+    """Larger weights are rejected, because one peer would dominate the mean."""
     unhealthy_after: Annotated[int, Range(1, 1000)] = 3
-    """Rounds missed in a row after which averaging is a problem that a person should look at."""
+    """This many consecutive missed rounds are reported as unhealthy."""
 
     def __post_init__(self) -> None:
         if self.gather_floor_s > self.gather_ceiling_s:

@@ -63,7 +63,7 @@ from murmura.protocols.ids import PeerID
 
 _RETRIES: Final = 2
 _EMPTY_WEIGHT: Final = 1e-6
-"""Of an update without samples: the averager takes positive weights only."""
+"""The weight of an outer gradient without samples, because weights must be positive."""
 _JOINING_S: Final = 60.0
 """How long a `Joining` peer is assumed to be downloading."""
 _CEILING_FLOORS: Final = 5
@@ -95,10 +95,10 @@ class AdaptiveCollective(Collective):
         self._first_plan = first_plan(budget, first_step)
         self._now_s = self._begun_s = 0.0
         self._outcome: tuple[OuterRates, Plan] | None = None
-        """Of the average that has arrived."""
+        """The outer rates and next plan of the mean that has arrived."""
         self._heard: dict[PeerID, RoundBegins] = {}
         self._joining: dict[PeerID, tuple[bytes, float]] = {}
-        """The state that each joining peer has, and when it said so."""
+        """The lineage hash of each joining peer, and when it was announced."""
         self._first_worker = own
         """A peer that has samples in the first round, however small the batch is."""
         self._announced = b""
@@ -279,7 +279,7 @@ class AdaptiveCollective(Collective):
 
     def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
         if self.ready and len(status.fragments) == 1 and self._ignores(status):
-            if status.step and self._is_alongside(status):  # or one liar would outvote them all
+            if status.step and self._is_alongside(status):  # or one Byzantine peer would outvote them
                 self.progress.alongside.add(peer)
             status = PeerStatus(0, ())
         return super()._status_answered(peer, status)
@@ -303,7 +303,7 @@ class AdaptiveCollective(Collective):
         if dropped := super()._mean_arrived(event):
             return dropped
         if self.is_outside and not self._has_asked and not set(event.group) & set(self._members()):
-            # Only latecomers: the members have moved on. One that sees no members may still keep it.
+            # This group has only joining peers. One that sees no members may still keep its mean.
             self._fragment.may_count = self._fragment.may_count or event.version
             self._miss(event.now_s, self._fragment)
             return [DropMean(0)]
@@ -365,7 +365,7 @@ class AdaptiveCollective(Collective):
             self.step = min(self.step, self.budget.steps - 1)
 
     def _follow_calls(self) -> None:
-        """Calls are looked at in `_train_or_average`."""
+        """Do nothing: `_train_or_average` handles announced rounds."""
 
     def _hear_round(self, index: int, version: int) -> None:
         for peer in self._members()[:1]:
@@ -419,7 +419,7 @@ class AdaptiveCollective(Collective):
             return False
         if self._fresh >= share.target or not self.workload.backlog:
             return True
-        # Nobody can cut our work short by calling early, and the last round has no successor.
+        # An early announcement cannot cut our work short, and the last round has no successor.
         needed = 1.0 if self.plan.version >= self.budget.steps else 0.5
         is_late = self._now_s - self._planned_s >= needed * self.plan.round_s
         return bool(self._fresh and self._call()) and (

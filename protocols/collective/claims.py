@@ -16,7 +16,7 @@ _MISSED_MAX: Final = 4
 @dataclass(frozen=True, slots=True)
 class Claim:
     weight: float
-    """In the mean."""
+    """Its weight in the mean."""
     work: float
     """Steps or samples. An update may grow in proportion."""
     batch: int = 1

@@ -120,8 +120,8 @@ class Collective:
       halts: see `Divergence`.
       has_data: without data a peer never trains, and is ready only with the run's final state.
       is_known: see `PeerProgress`.
-      step: local steps behind the state that we begin with.
-      fragments: the history of each fragment; None is that of the run's initial parameters.
+      step: the local steps that the initial state includes.
+      fragments: the history of each fragment; None starts from the run's initial parameters.
     """
 
     def __init__(
@@ -159,13 +159,13 @@ class Collective:
         self.ready = False
         self._stopping = Stopping()
         self._lost_until_s = math.inf
-        """Then it trains on, though it does not know yet where the others are."""
+        """When training resumes even if the others' status is still unknown."""
         self._leaving_at_s = math.inf
         self._left = False
         self._looked_at_s = -math.inf
         self._calls = Calls(spec, schedule)
         self.rounds = 0
-        """That succeeded, over all fragments."""
+        """Successful rounds, over all fragments."""
         self.missed = 0
         self.missed_in_row = 0
         self.rejected_in_row = 0
@@ -186,7 +186,7 @@ class Collective:
 
     @property
     def status(self) -> PeerStatus:
-        """Where we are, for members that ask."""
+        """Our answer to `StatusWanted`."""
         if not self.ready:
             return PeerStatus(0, ())
         return PeerStatus(self.step, tuple(fragment.status for fragment in self.fragments))
@@ -197,32 +197,32 @@ class Collective:
 
     @property
     def finished(self) -> bool:
-        """All steps are trained, their rounds are over, and nobody has more than we."""
+        """Whether all steps are trained and averaged, and no member has a newer state."""
         over = self.ready and self.step >= self._schedule.steps and not self.divergence.halted
         sure = not self._is_unsure() and not self.progress.is_behind
         return over and sure and self._nothing_on_its_way() and not self._last_due()
 
     @property
     def waiting_for_mean(self) -> bool:
-        """It trains nothing because a mean is late."""
+        """Whether training is blocked by a late mean."""
         return self.ready and self._job is None and self._is_blocked()
 
     @property
     def waits_for_peers(self) -> int:
-        """How many peers are missing before anybody begins."""
+        """The number of peers still needed before training starts."""
         missing = self._spec.peers_to_start - len(self.contacts) - 1
         return max(0, missing) if self.step == 0 and not self.rounds else 0
 
     @property
     def steps_to_average(self) -> int:
-        """Local steps that are left until a fragment is averaged."""
+        """The local steps until the next round of any fragment."""
         due = (self._schedule.next_due(i, self.step) for i in range(len(self.fragments)))
         return max(0, min(due) - self.step)
 
     # --- events ---
 
     def start(self, now_s: float) -> list[CollectiveEffect]:
-        """Begin: with what we have, or by asking others. A run that was over when we left is over, whoever else is there."""
+        """Start training, or first catch up. A checkpoint of a finished run needs no catching up."""
         is_over = self.step >= self._schedule.steps and not self._last_due()
         self.ready = is_over if self._kept else self._founds
         if not self.ready:
@@ -230,7 +230,7 @@ class Collective:
         return [*self._ask(now_s), *self._advance(now_s)]
 
     def handle(self, event: CollectiveEvent) -> list[CollectiveEffect]:
-        """Take one event and say what is to be done, in this order."""
+        """Process an event, and return its effects in execution order."""
         if self._left:
             return []
         done = self._take(event)
@@ -247,7 +247,7 @@ class Collective:
                     if peer != self._own and not self._stopping.has_gone(now_s, peer)
                 }
                 if self.ready and not found <= set(self.contacts):
-                    self.progress.doubt(now_s)  # they may come from another side of the run
+                    self.progress.doubt(now_s)  # they may come from another partition
                 self.contacts = tuple(sorted(found))
                 return ()
             case Received():
@@ -299,13 +299,13 @@ class Collective:
                 if averaged or event.peer in self.contacts:
                     self._stopping.left(event.now_s, event.peer)
                     self.contacts = tuple(peer for peer in self.contacts if peer != event.peer)
-                # Rounds of ours that began before we heard of it.
+                # Cancel the rounds that we started before we learned that it had left.
                 return [e for i in averaged if self._stopping.wanted for e in self._cancel(i)]
             case _:
                 raise LocalProtocolError("the shell answers this message by itself")
 
     def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
-        """A member averages a fragment: join it at once, if we may."""
+        """Handle a member's announcement of a round, which we join as early as we may."""
         if call.fragment >= len(self.fragments):
             return [Blame(peer, f"announces a round of nonexistent fragment {call.fragment}")]
         if peer not in self.contacts:
@@ -319,19 +319,19 @@ class Collective:
             self._called_to_the_last(now_s, fragment, call)
         elif fragment.round == "none":
             if call.line != fragment.line:
-                self.progress.doubt(now_s)  # they go on from another state
+                self.progress.doubt(now_s)  # it has another outer state
             else:
                 self._calls.hear(call.fragment, call.version, step=self.step)
         elif call.version > fragment.round_version and self._is_alone_with(peer):
             return self._cancel(call.fragment)
         elif call.line != fragment.line and call.version <= fragment.round_version:
-            self.progress.doubt(now_s)  # the run has two sides
+            self.progress.doubt(now_s)  # the run has forked
         elif call.version < fragment.round_version and self._is_alone_with(peer):
             return [Send(peer, RoundBegins(call.fragment, fragment.round_version, fragment.line))]
         return []
 
     def _is_alone_with(self, peer: PeerID) -> bool:
-        """Tell whether nobody else is in the run: each of two that are in rounds of their own would wait there in vain."""
+        """Tell whether this is the only other peer. Two peers in different rounds would both stall."""
         return self.contacts == (peer,)
 
     def _cancel(self, index: int) -> list[CollectiveEffect]:
@@ -342,7 +342,7 @@ class Collective:
         return [CancelRound(index, fragment.round_version)]
 
     def _called_to_the_last(self, now_s: float, fragment: Fragment, call: RoundBegins) -> None:
-        """All steps are trained, and somebody has work that is not averaged yet: nobody else would come to its round."""
+        """Join a final round for a member's remaining work, since no other peer may be due to."""
         last = self._schedule.steps + LAST_ROUNDS_MAX
         if call.line != fragment.line:
             self.progress.doubt(now_s)
@@ -350,7 +350,7 @@ class Collective:
             fragment.called_to = call.version
 
     def _stranger(self, now_s: float) -> list[CollectiveEffect]:
-        """Somebody takes part whom the directory has not named: look again, though not as often as strangers like."""
+        """Look up the members again, because an unlisted peer has called. This is rate-limited."""
         if now_s < self._looked_at_s + _LOOK_S:
             return []
         self._looked_at_s = now_s
@@ -375,7 +375,7 @@ class Collective:
         return ()
 
     def _miss(self, now_s: float, fragment: Fragment) -> None:
-        """Nothing has changed: what we trained stays for the next round. Before that we ask where the others are."""
+        """Keep the local steps for the next round, and poll the members' status before it."""
         fragment.round = "none"
         fragment.has_missed = True
         self.missed += 1
@@ -462,7 +462,7 @@ class Collective:
         self.last_round_s = now_s
 
     def _advance(self, now_s: float) -> list[CollectiveEffect]:
-        """Begin the next job, if there is one and nothing else is being done."""
+        """Start the next job, if there is one and none is running."""
         if now_s >= self._leaving_at_s or (self._is_leaving and self._nothing_on_its_way()):
             self._left = True
             return [Left()]
@@ -491,7 +491,7 @@ class Collective:
         return any(fragment.version >= self._schedule.steps for fragment in self.fragments)
 
     def _follow_calls(self) -> None:
-        """Called between two jobs, so that a peer that is nearly there trains that step too."""
+        """Join announced rounds. Called between jobs, so that a step in progress is included."""
         self.step, early = self._calls.follow(self.fragments, self.step)
         self.joined_early += early
 
@@ -544,7 +544,7 @@ class Collective:
         return BeginRound(index, version, fragment.line, weight, alone)
 
     def _due(self) -> list[int]:
-        """Return the fragments whose round begins now: we have trained them, and have not tried at this step."""
+        """Return the fragments that have local steps and a round to start now."""
         if self.step >= self._schedule.steps:
             return self._last_due()
         return [
@@ -561,12 +561,12 @@ class Collective:
         return index in due and self.fragments[index].round_version < self.step
 
     def _must_ask_before(self, index: int) -> bool:
-        """Tell whether we have to find out where the others are before this fragment can be averaged."""
+        """Tell whether we must catch up with the members before averaging this fragment."""
         has_missed = self.fragments[index].has_missed
         return self.progress.is_after(index) or (has_missed and not self.progress.settled)
 
     def _is_lost(self, now_s: float) -> bool:
-        """Tell whether a round is due here, and we do not know yet where the others are."""
+        """Tell whether training must wait, because a round is due while we are catching up."""
         lost = any(
             fragment.round == "none" and self._is_due(index) and self._must_ask_before(index)
             for index, fragment in enumerate(self.fragments)
@@ -578,8 +578,10 @@ class Collective:
         return True
 
     def _last_due(self) -> list[int]:
-        """Return the fragments with work, of ours or of others, that has not been averaged after the last step. After a round that
-        was missed we first ask where the others are."""
+        """Return the fragments that need a final round, for our work or a member's.
+
+        After a missed round there are none until the members' status is known.
+        """
         if self._is_unsure() or not self._has_data:
             return []
         last = self._schedule.steps + LAST_ROUNDS_MAX
@@ -593,7 +595,7 @@ class Collective:
         ]
 
     def _last_job(self) -> Job | None:
-        """We stop before the run's last step: be in the next round of every fragment that we have trained."""
+        """When stopping early, return the next job that averages or discards the remaining work."""
         for index, fragment in enumerate(self.fragments):
             if fragment.round != "none" or not fragment.trained:
                 continue
@@ -628,7 +630,7 @@ class Collective:
             for fragment in self.fragments
         )
 
-    # --- leaving, and whom to ask ---
+    # --- leaving and catching up ---
 
     @property
     def _is_leaving(self) -> bool:
@@ -638,7 +640,7 @@ class Collective:
         return self._job is None and all(fragment.round == "none" for fragment in self.fragments)
 
     def _ask(self, now_s: float) -> list[CollectiveEffect]:
-        """Ask members where they are, and fetch what they are ahead with."""
+        """Poll the members' status, and fetch their outer state if it is newer."""
         if self._is_leaving:
             return []
         effects = self.progress.go_on(
@@ -665,7 +667,7 @@ class Collective:
             self.step = min(step, self._schedule.steps)
 
     def _cancel_old_rounds(self) -> list[CollectiveEffect]:
-        """Nobody else comes to a round of a state that the others have left behind."""
+        """Cancel our rounds on an outer state that the others have moved past."""
         return [
             effect
             for index, fragment in enumerate(self.fragments)

@@ -49,7 +49,7 @@ class MeanArrived:
     fragment: int
     version: int
     group: tuple[PeerID, ...]
-    """Whose outer gradients are in it, in PeerID order."""
+    """The members whose outer gradients are in the mean, in PeerID order."""
     notes: tuple[bytes, ...] = ()
     """Their `BeginRound.note`."""
 
@@ -84,14 +84,14 @@ class MeanApplied:
 
 @dataclass(frozen=True, slots=True)
 class RolledBack:
-    """The local parameters are the outer ones again."""
+    """The local parameters were reset to the outer parameters."""
 
     now_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class StatusAnswered:
-    """A member said where it is."""
+    """A member has reported its status."""
 
     now_s: float
     peer: PeerID
@@ -108,14 +108,14 @@ class StatusFailed:
 
 @dataclass(frozen=True, slots=True)
 class StateFetched:
-    """A fragment's outer state is here, kept by the shell until it is adopted or dropped."""
+    """A fragment's outer state was fetched. The shell keeps it until it is adopted or dropped."""
 
     now_s: float
     fragment: int
     peer: PeerID
     version: int
     lines: tuple[bytes, ...]
-    """Its history, newest first: at least one."""
+    """Its lineage hashes, newest first; at least one."""
     has_ours: bool
     """Our outer gradient was in its newest round."""
     plan: Plan | None = None
@@ -123,7 +123,7 @@ class StateFetched:
 
 @dataclass(frozen=True, slots=True)
 class StateFailed:
-    """The member could not give it, or what it gave is not what it should be."""
+    """The fetch failed, or the state was invalid."""
 
     now_s: float
     fragment: int
@@ -141,7 +141,7 @@ class StateAdopted:
 
 @dataclass(frozen=True, slots=True)
 class OuterTaken:
-    """The local parameters of a fragment are the outer ones."""
+    """A fragment's local parameters were reset to its outer parameters."""
 
     now_s: float
     fragment: int
@@ -174,7 +174,7 @@ CollectiveEvent: TypeAlias = (
     | StopWanted
 )
 
-# --- effects; those marked are work on the model: one at a time, each answered by its event ---
+# --- effects; those marked "Work" run on the model one at a time, and each has an answer ---
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,16 +204,16 @@ class BeginRound:
     line: bytes
     """The lineage hash of the outer state. Only peers with the same one form a group."""
     weight: float
-    """Local steps that are in it; in an adaptive run, samples."""
+    """The local steps in the outer gradient; in an adaptive run, its samples."""
     alone: bool
-    """Nobody else is in the run: our outer gradient is the mean, at once."""
+    """Skip the all-reduce: our outer gradient is the mean."""
     note: bytes = b""
     """Delivered to the whole group with the mean."""
 
 
 @dataclass(frozen=True, slots=True)
 class ApplyMean:
-    """Work: do the outer step of a fragment with the mean that arrived, and mix it in. Answer: MeanApplied."""
+    """Work: take a fragment's outer step, and update its local parameters. Answer: MeanApplied."""
 
     fragment: int
     overlapped: bool
@@ -239,7 +239,7 @@ class TakeOuter:
 
 @dataclass(frozen=True, slots=True)
 class AdoptState:
-    """Work: take the fetched state of a fragment for ours. Answer: StateAdopted."""
+    """Work: replace a fragment's outer state with the fetched one. Answer: StateAdopted."""
 
     fragment: int
     counted: bool
@@ -255,7 +255,7 @@ class DropMean:
 
 @dataclass(frozen=True, slots=True)
 class CancelRound:
-    """Wait for this round no longer: others have gone on without us. Answer: RoundMissed, if it had not ended."""
+    """Abandon a round that the others have moved past. Answer: RoundMissed, unless it has ended."""
 
     fragment: int
     version: int
@@ -263,7 +263,7 @@ class CancelRound:
 
 @dataclass(frozen=True, slots=True)
 class AskStatus:
-    """Ask a member where it is."""
+    """Request a member's status."""
 
     peer: PeerID
 
@@ -282,7 +282,7 @@ class FetchState:
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """Answers StopWanted: our parameters are what they will be. The peer stays until it is drained."""
+    """Answers StopWanted: the parameters are final. The peer stays until it is drained."""
 
 
 Job: TypeAlias = TrainStep | BeginRound | ApplyMean | RollBack | TakeOuter | AdoptState

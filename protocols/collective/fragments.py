@@ -10,7 +10,7 @@ from typing import Literal
 def cut(
     tensors: Sequence[tuple[str, int]], *, count: int, order: Literal["strided", "sequential"]
 ) -> tuple[tuple[str, ...], ...]:
-    """Deal a model's tensors out to at most `count` fragments; layers stay whole, and no fragment is empty.
+    """Assign a model's layers to at most `count` non-empty fragments.
 
     Args:
       tensors: name and size of each, in the order of the network.
@@ -35,7 +35,7 @@ def _layer_of(name: str) -> str:
 
 
 def _sequential(sizes: dict[str, int], count: int) -> list[list[str]]:
-    """Cut between layers, so that fragments are of about the same size."""
+    """Split between consecutive layers into fragments of similar size."""
     fragments: list[list[str]] = [[] for _ in range(count)]
     whole, start = sum(sizes.values()), 0
     for layer, size in sizes.items():
@@ -46,7 +46,7 @@ def _sequential(sizes: dict[str, int], count: int) -> list[list[str]]:
 
 
 def _strided(sizes: dict[str, int], count: int) -> list[list[str]]:
-    """Every n-th of the numbered layers; what has no number goes to the smallest fragments, the largest first."""
+    """Assign numbered layers round-robin, and the others, largest first, to the smallest fragment."""
     fragments: list[list[str]] = [[] for _ in range(count)]
     numbered = [layer for layer in sizes if layer.rpartition(".")[2].isdigit()]
     for place, layer in enumerate(numbered):
@@ -59,10 +59,10 @@ def _strided(sizes: dict[str, int], count: int) -> list[list[str]]:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """When fragments are averaged. Steps are counted as done: the first average is after step `offset(0)`.
+    """When fragments are averaged. Steps count from 1: the first round follows step `offset(0)`.
 
     Args:
-      steps: in the run; after the last one every fragment is averaged once more, so that the outcome has all work in it.
+      steps: the run's length. Every fragment is also averaged after the last step.
     """
 
     fragments: int
@@ -70,7 +70,9 @@ class Schedule:
     steps: int
 
     def offset(self, fragment: int) -> int:
-        """Return the first step after which this fragment is averaged: they are spread over the local steps."""
+        """Return the step of a fragment's first round. Offsets are spread evenly over
+        `local_steps`.
+        """
         return self.local_steps * (fragment + 1) // self.fragments
 
     def due(self, step: int) -> tuple[int, ...]:
@@ -80,7 +82,7 @@ class Schedule:
         return tuple(p for p in range(self.fragments) if self._is_due(p, step))
 
     def next_due(self, fragment: int, after: int) -> int:
-        """Return the first step after `after` at which a fragment is averaged; the last step of the run at the latest."""
+        """Return the step of a fragment's first round after `after`, at most the run's last step."""
         offset = self.offset(fragment)
         rounds = max(0, (after - offset) // self.local_steps + 1)
         return min(self.steps, offset + rounds * self.local_steps)

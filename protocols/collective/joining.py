@@ -10,21 +10,21 @@ from murmura.protocols.collective.settings import CollectiveSpec
 
 
 class Calls:
-    """What members have called us to, by fragment."""
+    """The announced rounds, by fragment."""
 
     def __init__(self, spec: CollectiveSpec, schedule: Schedule) -> None:
         self._enough = spec.early_share * spec.local_steps
         self._schedule = schedule
         self._versions: dict[int, int] = {}
-        """The step that a fragment's round belongs to."""
+        """The version of each fragment's announced round."""
 
     def hear(self, index: int, version: int, *, step: int) -> None:
-        """Take a call, when the round is the next one of who is at this step, or one that it has passed."""
+        """Record an announcement, unless its round is later than our next one."""
         if version <= step or version == self._schedule.next_due(index, step):
             self._versions[index] = max(version, self._versions.get(index, 0))
 
     def follow(self, fragments: Sequence[Fragment], step: int) -> tuple[int, int]:
-        """Have fragments join the rounds that they may; return the step at which we are then, and how many joined before theirs."""
+        """Join the rounds that have enough local steps. Return the new step and the early joins."""
         early = 0
         for index, version in list(self._versions.items()):
             fragment = fragments[index]

@@ -30,34 +30,34 @@ HISTORY_MAX: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class FragmentStatus:
-    """One fragment's outer state, as far as names go."""
+    """Identifies one fragment's outer state."""
 
     version: Natural
-    """Local step after which it was averaged last; 0: never."""
+    """The local step of its last round; 0 if it has had none."""
     lines: Annotated[tuple[Line, ...], Size(1, HISTORY_MAX)]
-    """Its history's name, and before it those of the states that it came from, the newest first."""
+    """Its lineage hash, followed by those of its ancestors, newest first."""
     round: Natural
-    """The version of the round in which it is being averaged, so that this state will soon be an old one; 0: in none."""
+    """The version of its round in flight, which will replace this state; 0 if none."""
 
 
 @dataclass(frozen=True, slots=True)
 class StatusWanted:
-    """Where are you?"""
+    """Requests a `PeerStatus`."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """Where a peer is."""
+    """A peer's step and outer state."""
 
     step: Natural
-    """Local steps of the run; 0 also while it has no state."""
+    """The run's local step; 0 while the peer has no state."""
     fragments: Annotated[tuple[FragmentStatus, ...], Size(0, FRAGMENTS_MAX)]
-    """Empty while the peer has nothing that others could go by."""
+    """Empty until the peer has a state that others could adopt."""
 
 
 @dataclass(frozen=True, slots=True)
 class RoundBegins:
-    """The sender averages a fragment now: who has the same outer state may join with what it has."""
+    """The sender is starting a round. Peers with the same outer state may join early."""
 
     fragment: FragmentIndex
     version: Natural
@@ -66,16 +66,16 @@ class RoundBegins:
 
 @dataclass(frozen=True, slots=True)
 class Overtaken:
-    """Answers a RoundBegins: the sender has an outer state that came from the one that it names."""
+    """Answers a RoundBegins: the sender's outer state descends from the announced one."""
 
     fragment: FragmentIndex
     line: Line
-    """The sender's."""
+    """The sender's lineage hash."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leaving:
-    """The sender takes no part any more."""
+    """The sender is leaving the run."""
 
 
 @dataclass(frozen=True, slots=True)

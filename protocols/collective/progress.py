@@ -1,14 +1,14 @@
 """Catching up: a joining or lagging peer polls the members' status and fetches their outer state.
 
-| state | what happens |
+| State | Activity |
 |---|---|
-| idle | until the next look, after `CHECK_S` |
-| alone | a newcomer without contacts waits for the first |
-| waiting | until it is time to ask |
-| asking | up to `ASKED_MAX` members say where they are |
-| fetching | fragment by fragment, the outer state that most of them have; then it asks again, until it is where they are |
+| idle | none until the next poll, after `CHECK_S` |
+| alone | a joining peer waits for its first contact |
+| waiting | a poll is scheduled |
+| asking | up to `ASKED_MAX` members report their status |
+| fetching | downloads the majority's outer state by fragment, then polls again until it has caught up |
 
-What was fetched is adopted between two jobs, when the fragment is in no round.
+A fetched state is adopted between jobs, when its fragment is in no round.
 """
 
 from __future__ import annotations
@@ -34,22 +34,22 @@ from murmura.protocols.ids import PeerID
 ASKED_MAX: Final = 16
 """In a smaller sample, a malicious minority would often be the majority."""
 KNOWN_MIN: Final = 3
-"""Where fewer are known for their work, strangers are asked as well: they may be all that has gone on while we were away."""
+"""With fewer known members, unknown ones are polled too: they may be the only ones left."""
 WITNESSES_MAX: Final = 2
-"""Asked whether they have the state that one of them gives: each makes a copy for it."""
+"""Further members that confirm a fetched state. Each must take a snapshot to do so."""
 CONTACTS_WAIT_S: Final = 15.0
-"""A newcomer that finds nobody for so long begins by itself."""
+"""A joining peer that finds no member for this long starts alone."""
 ANSWERS_WAIT_S: Final = 10.0
 DOUBT_S: Final = 1.0
-"""Between a missed round and the question where the others are: their round may not be over yet."""
+"""The delay from a missed round to a poll, because the others may still be in that round."""
 CHECK_S: Final = 60.0
-"""Between two questions without any reason: whoever missed the end of everything finds out."""
+"""The interval of routine polls, which reveal missed rounds and a missed end of the run."""
 POLL_S: Final = 1.0
-"""Between two questions of who is behind, while the others are in a round."""
+"""The interval of polls while this peer is behind and the others are in a round."""
 AGAIN_S: Final = 0.1
-"""Between a state that was adopted and the question whether it is the newest."""
+"""The delay from adopting a state to checking that it is still the newest."""
 POLLS_MAX: Final = 200
-"""Then what there is is fetched: rounds do not last so long."""
+"""After this many polls, a state is fetched even if its holders are in a round."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +63,11 @@ class Taken:
 
 
 class PeerProgress:
-    """Questions, answers, and fetches that follow from them.
+    """The state machine that polls members and fetches their outer state.
 
     Args:
-      is_known: tells whether a member is known for its work. Whoever comes with many identities would outvote all others.
+      is_known: tells whether a member has contributed work. Polls prefer such members, so that
+        Sybil identities cannot outvote them.
       lead_max: how many steps a single member may claim beyond the state that it has.
     """
 
@@ -84,39 +85,39 @@ class PeerProgress:
         self._is_known = is_known
         self._state: Literal["idle", "alone", "waiting", "asking", "fetching"] = "idle"
         self._counts = True
-        """Our own state is one to keep."""
+        """Whether our own state is a candidate."""
         self._asked: set[PeerID] = set()
         self._answers: dict[PeerID, PeerStatus] = {}
         self.alongside: set[PeerID] = set()
         """Members whose answers to this poll were left out, because they train in step with us."""
         self._donors: dict[int, list[PeerID]] = {}
-        """Of the fragments that we are after, whom to ask next."""
+        """By fragment: the members left to fetch from."""
         self._holders: dict[int, tuple[PeerID, ...]] = {}
-        """Of each of them, who has said to have the state that we are after."""
+        """By fragment: all members that reported the wanted state."""
         self._lines: dict[int, tuple[bytes, bytes]] = {}
-        """Of the states that we are after, and of ours when that was decided."""
+        """By fragment: the lineage hash of the wanted state, and ours when it was chosen."""
         self._behind: dict[int, bytes] = {}
-        """Fragments of which others have another state than we, by what they said last; and from which it came."""
+        """The fragments that are behind in the last poll, with the parent of the members' state."""
         self.rounds: dict[int, int] = {}
-        """The versions of rounds in which others with our state are, by what they said last."""
+        """By fragment: the newest round in flight among members with our state, in the last poll."""
         self._polls = 0
         self._awaited: dict[int, int] = {}
-        """Of the fragments that we are after, the round whose end we have waited for."""
+        """By fragment: the version of the round that we let finish before fetching."""
         self._has_adopted = False
         self._fetching: int | None = None
         self._fetched: dict[int, Taken] = {}
         self.wake_at_s = math.inf
-        """When it asks next; while it is idle, now and then."""
+        """The time of the next poll, or the timeout of the current one."""
         self.since_s = math.inf
-        """When it last began to ask; inf while it is idle."""
+        """When catching up started; infinite while idle."""
         self.step = 0
-        """Where the run is, as far as was asked."""
+        """The run's step, according to the polls."""
         self.adoptions = 0
 
-    # --- what begins it ---
+    # --- triggers ---
 
     def newcomer(self, now_s: float, *, counts: bool) -> None:
-        """We have just come in, without a state or with an old one."""
+        """Start as a joining peer. `counts` tells whether it has a state of its own."""
         self._counts = counts
         self._state = "alone"
         self.wake_at_s = now_s + CONTACTS_WAIT_S
@@ -127,29 +128,29 @@ class PeerProgress:
         self.doubt(now_s)
 
     def doubt(self, now_s: float) -> None:
-        """Others may have gone on without us."""
+        """Schedule a poll, because the others may have moved on."""
         if self._state == "idle":
             self._state = "waiting"
             self.wake_at_s = now_s + DOUBT_S
 
-    # --- what comes back ---
+    # --- responses ---
 
     def answered(self, peer: PeerID, status: PeerStatus) -> None:
-        """A member said where it is."""
+        """Record a member's status."""
         if self._state == "asking" and peer in self._asked:
             self._asked.discard(peer)
             self._answers[peer] = status
 
     def failed(self, peer: PeerID) -> None:
-        """A member does not answer."""
+        """Record that a member did not respond."""
         self._asked.discard(peer)
 
     def fetched(self, event: StateFetched | StateFailed) -> None:
-        """A state is here, or is not to be had from this donor."""
+        """Record the result of a fetch."""
         if self._fetching != event.fragment:
             return
         self._fetching = None
-        # The donor may have gone on meanwhile, from the state that it named.
+        # The source may have advanced since it reported that state.
         if isinstance(event, StateFetched) and self._lines[event.fragment][0] in event.lines:
             self._fetched[event.fragment] = Taken(
                 event.version, event.lines, event.has_ours, event.plan
@@ -157,22 +158,22 @@ class PeerProgress:
             self._donors.pop(event.fragment, None)
 
     def to_adopt(self, fragment: int, mine: FragmentStatus) -> Taken | None:
-        """Return the fetched state that is to be taken now. It is forgotten when ours has changed since it was decided on."""
+        """Return the fetched state to adopt. It is dropped if ours has changed since the poll."""
         if fragment in self._fetched and self._lines[fragment][1] != mine.lines[0]:
             del self._fetched[fragment]
         return self._fetched.get(fragment)
 
     def adopted(self, fragment: int, *, finite: bool) -> Taken:
-        """The fetched state was taken, or is of no use."""
+        """Return and forget a fetched state, which was adopted if `finite`."""
         self.adoptions += int(finite)
         self._has_adopted = finite
         return self._fetched.pop(fragment)
 
-    # --- what is to be done ---
+    # --- queries and effects ---
 
     @property
     def settled(self) -> bool:
-        """Nothing is asked or fetched."""
+        """Whether no poll or fetch is pending."""
         return self._state == "idle"
 
     @property
@@ -181,21 +182,21 @@ class PeerProgress:
 
     @property
     def is_behind(self) -> bool:
-        """Others have another state of some fragment, by what they said last."""
+        """Whether the last poll found a state to adopt for any fragment."""
         return bool(self._behind)
 
     def is_after(self, fragment: int) -> bool:
-        """Tell whether another state of this fragment is on its way to us."""
+        """Tell whether the last poll found a state to adopt for this fragment."""
         return fragment in self._behind
 
     def is_far_ahead(self, fragment: int, line: bytes) -> bool:
-        """Tell whether the others' state is not the next one after `line`: that may be coming by a round that we are in."""
+        """Tell whether the members' state is not a child of `line`, so our round cannot produce it."""
         return self._behind.get(fragment, line) != line
 
     def go_on(
         self, now_s: float, contacts: Sequence[PeerID], mine: Sequence[FragmentStatus]
     ) -> list[CollectiveEffect]:
-        """Take the next steps. `mine` says where we are, fragment by fragment."""
+        """Advance the state machine. `mine` has the status of each of our fragments."""
         if self._state == "alone" and (contacts or now_s >= self.wake_at_s):
             return self._question(now_s, contacts)
         if self._state in ("waiting", "idle") and now_s >= self.wake_at_s:
@@ -221,7 +222,7 @@ class PeerProgress:
         return [AskStatus(peer) for peer in asked]
 
     def _conclude(self, mine: Sequence[FragmentStatus]) -> None:
-        """Everybody has answered, or had the time to."""
+        """Decide what to fetch, once all members have responded or timed out."""
         said = {peer: found for peer, found in self._answers.items() if found.fragments}
         self._forget_step_if_behind()
         step = step_of(said)
@@ -262,9 +263,9 @@ class PeerProgress:
     def _waits_for_round(
         self, index: int, verdict: Verdict, found: Mapping[PeerID, FragmentStatus]
     ) -> bool:
-        """Tell whether to let the donors' round end first: what could be fetched now would be old when it is here.
+        """Tell whether to wait for the sources' round, which would make a fetched state stale.
 
-        One round at most. If they are in the next one by then, there is no better time; and one alone waits for us.
+        At most one round is awaited, and never that of a single member, which is waiting for us.
         """
         rounds = [found[peer].round for peer in verdict.donors if found[peer].round]
         if len(rounds) < 2 or 2 * len(rounds) <= len(verdict.donors):
@@ -273,8 +274,7 @@ class PeerProgress:
         return newest <= self._awaited.setdefault(index, newest)
 
     def _fetch(self, now_s: float) -> list[CollectiveEffect]:
-        """Fetch the next fragment, from its next donor. When all are here, or have no donor left, ask again, until nothing is
-        left to be fetched."""
+        """Fetch the next fragment from its next source. When none is left, poll again if behind."""
         if self._fetching is not None:
             return []
         for index, donors in self._donors.items():

@@ -35,7 +35,7 @@ class Recipe:
     """How one kind of training responds to being shared."""
 
     steps_needed: float
-    """With this many optimizer steps in all, a sample teaches half as much as with very many."""
+    """With this many optimizer steps in total, sample efficiency is half of its limit."""
     rounds_needed: float
     """The same for the number of rounds of a large group."""
     peer_cost: float
@@ -89,7 +89,7 @@ class Setup:
     compute_s: float
     round_s: float
     efficiency: float
-    """What a sample teaches, relative to one machine with the run's own batch size."""
+    """The sample efficiency, relative to one machine with the run's own batch size."""
 
     @property
     def useful_samples_per_s(self) -> float:
@@ -161,7 +161,7 @@ def lr_scale(budget: Budget, setup: Setup) -> float:
 
 
 def outer_rates(recipe: Recipe, samples: Sequence[int]) -> OuterRates:
-    """Averaging M noisy updates shortens them by up to the root of M; the outer step compensates."""
+    """Averaging M noisy outer gradients shrinks them by up to sqrt(M), which this compensates."""
     gain = math.sqrt(effective_peers(samples))
     if recipe.has_momentum:
         return OuterRates(1.0, 1 - 1 / gain)

@@ -22,11 +22,11 @@ class RoundWanted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PastRound:
-    """The same at all peers that applied it."""
+    """The description of an applied round, identical at all peers that applied it."""
 
     version: Natural
     line: Line
-    """Of the resulting state."""
+    """The lineage hash of the resulting state."""
     members: Annotated[tuple[Name, ...], Size(1, MEMBERS_MAX)]
     shards: Annotated[tuple[Natural, ...], Size(1, MEMBERS_MAX)]
     """The number of values that each member summed."""

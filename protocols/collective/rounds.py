@@ -12,7 +12,7 @@ from murmura.protocols.collective.plan import Plan
 from murmura.protocols.ids import PeerID
 
 FIRST_LINE: Final = hashlib.blake2b(b"murmura outer state", digest_size=16).digest()
-"""Of the parameters that the run begins with."""
+"""The lineage hash of the run's initial parameters."""
 
 
 def line_after(line: bytes, version: int, group: Collection[PeerID]) -> bytes:
@@ -25,39 +25,39 @@ def line_after(line: bytes, version: int, group: Collection[PeerID]) -> bytes:
 
 @dataclass(slots=True)
 class Fragment:
-    """What the core knows of one fragment.
+    """The core's state of one fragment.
 
-    | round | what happens |
+    | `round` | Meaning |
     |---|---|
-    | none | it is trained |
-    | beginning | its outer gradient is being taken |
-    | averaging | the group exchanges; training goes on for a while |
-    | arrived | the mean is here, and waits for the end of the overlap |
+    | none | no round is in flight |
+    | beginning | its outer gradient is being computed |
+    | averaging | the group all-reduces, while training may continue |
+    | arrived | the mean waits for the end of the overlap |
     """
 
     version: int = 0
-    """Step after which it was averaged last."""
+    """The step of its last round."""
     lines: tuple[bytes, ...] = (FIRST_LINE,)
-    """Of its outer state, newest first."""
+    """The lineage hashes of its outer state, newest first."""
     trained: int = 0
-    """Local steps that are in no applied mean yet."""
+    """Local steps that no applied mean includes yet."""
     round: Literal["none", "beginning", "averaging", "arrived"] = "none"
     round_version: int = 0
-    """Of the round it is in, or was in last, whatever came of it."""
+    """The version of its current or last round, whether or not that succeeded."""
     begun_at_step: int = 0
     submitted: int = 0
     """Local steps in the outer gradient that is in flight."""
     group: tuple[PeerID, ...] = field(default=())
     has_missed: bool = False
-    """Its last round."""
+    """Whether its last round was missed."""
     called_to: int = 0
-    """The version of a round that others are in, and that we join though its step has passed."""
+    """The version of an announced round that we join, even if its step has passed."""
     cancelled: int = 0
-    """The version of the last round that we gave up."""
+    """The version of the last cancelled round."""
     may_count: int = 0
     """The first missed round that others may have finished with our outer gradient; 0 if none."""
     plan: Plan | None = None
-    """Of its next round, in an adaptive run."""
+    """The plan of its next round, in an adaptive run."""
 
     @property
     def line(self) -> bytes:
@@ -70,7 +70,7 @@ class Fragment:
         )
 
     def begin(self, *, version: int, step: int) -> None:
-        """Take the outer gradient for a round."""
+        """Start a round with all local steps so far."""
         self.round = "beginning"
         self.has_missed = False
         self.round_version = version
@@ -79,12 +79,12 @@ class Fragment:
 
     @property
     def next_lines(self) -> tuple[bytes, ...]:
-        """What its history will be with the mean that has arrived."""
+        """Its lineage hashes once the arrived mean is applied."""
         line = line_after(self.line, self.round_version, self.group)
         return (line, *self.lines)[:HISTORY_MAX]
 
     def averaged(self) -> None:
-        """The mean has become part of the outer state."""
+        """Record that the mean was applied to the outer state."""
         self.lines = self.next_lines
         self.version = self.round_version
         self.trained -= self.submitted

@@ -85,11 +85,11 @@ STATE_RATIO_MAX: Final = 100.0
 """The size of a fetched state's parameters and momentum, over the limit of one update."""
 
 _TESTED_SHARE: Final = 1 / 16
-"""Of a round's samples. A forward pass costs a third of a step, so this adds about 2%."""
+"""The tested share of a round's samples. At a third of a step per forward pass, this adds 2%."""
 
 
 def probe_rows(samples: float, batch: int) -> int:
-    """Return how many samples test the mean of a round in which a peer trained so many."""
+    """Return how many samples test the mean of a round in which a peer trained `samples`."""
     return max(1, min(batch, int(samples * _TESTED_SHARE)))
 
 
@@ -101,7 +101,7 @@ class Comparison:
     own_square: float
     product: float
     rounds: float = 1.0
-    """That both are summed over. Noise cancels in a sum, so its cosine rises with their number."""
+    """The rounds over which both are summed. Noise cancels in a sum, which raises its cosine."""
 
     @property
     def cosine(self) -> float:

@@ -1,4 +1,4 @@
-"""How peers of a `collective` run average: the run file's `[collective]` table, and what the Python API takes."""
+"""The run file's `[collective]` table, which the Python API calls `DiLoCo`."""
 
 from __future__ import annotations
 
@@ -19,14 +19,18 @@ _ADAPTED: Final = (
     *("overlap_steps", "overlap_steps_max", "mixing", "early_share"),
 )
 VERIFIED_STEPS_MAX: Final = 10
-"""Local steps of a verified run. What two kinds of machines compute differs by 3e-6 after ten steps, and by 1e-3 after a hundred:
-nobody could tell that from a lie."""
+"""The most local steps in a verified run. Different CPUs drift apart by 3e-6 in ten steps, and by
+1e-3 in a hundred, which could not be told from a false update.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CollectiveSpec:
-    """Local steps between averages of outer gradients (DiLoCo, arXiv:2311.08105), by fragments that overlap with training
-    (Streaming DiLoCo, arXiv:2501.18512). `training.batch` is what each peer takes per local step."""
+    """DiLoCo (arXiv:2311.08105): peers take local steps, then average their outer gradients.
+
+    Fragments and overlap follow Streaming DiLoCo (arXiv:2501.18512). Without a `recipe`,
+    `training.batch` is each peer's batch per local step.
+    """
 
     SHARES_STEPS: ClassVar[bool] = True
     CAN_START: ClassVar[bool] = True
@@ -127,11 +131,13 @@ class CollectiveSpec:
         )
 
     def kept_share(self, *, overlapped: bool) -> float:
-        """Return how much of its own parameters a peer keeps when a mean comes."""
+        """Return the share of its local parameters that a peer keeps when it applies a mean."""
         return self.mixing if overlapped else 0.0
 
     def check_run(self, run: RunSpec) -> None:
-        """Refuse a model that cannot learn from the run's data, or whose numbers are not float32."""
+        """Refuse a model that does not suit the run's data or is not float32, and invalid
+        combinations.
+        """
         check_learns(run)
         if getattr(run.model, "dtype", "float32") != "float32":
             raise SchemaError("model.dtype", "must be float32 in a run of mode collective")

@@ -9,31 +9,31 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 
 GONE_S: Final = 60.0
-"""Who left is named by the directory a little longer."""
+"""How long the DHT may still list a peer that has left."""
 LAST_S: Final = 40.0
-"""Then who stops begins no further round; one that is on its way ends."""
+"""A stopping peer starts no round after this long. One in flight still finishes."""
 TOGETHER_S: Final = 30.0
-"""Who stops within this time of a member stops together with it."""
+"""Peers that stop within this time of each other end with the same model."""
 
 
 class Stopping:
-    """Knows no clock, and nothing of rounds."""
+    """Tracks an early stop. The caller supplies the time."""
 
     def __init__(self) -> None:
         self._left_s: dict[PeerID, float] = {}
         """When members left."""
         self._stopped_s = math.inf
         self.is_over = False
-        """Our parameters are what they will be."""
+        """Whether our parameters are final."""
 
     @property
     def wanted(self) -> bool:
-        """We train no further step."""
+        """Whether a stop was requested, so that no further step is trained."""
         return self._stopped_s < math.inf
 
     @property
     def gives_up_at_s(self) -> float:
-        """When no further round is begun for what is left."""
+        """The deadline for starting a round with the remaining work."""
         return math.inf if self.is_over else self._stopped_s + LAST_S
 
     def stop(self, now_s: float) -> None:
@@ -46,10 +46,12 @@ class Stopping:
         self._left_s.pop(peer, None)
 
     def has_gone(self, now_s: float, peer: PeerID) -> bool:
-        """Tell whether a peer has left, though the directory may still name it."""
+        """Tell whether a peer has left recently, although the DHT may still list it."""
         return now_s < self._left_s.get(peer, -math.inf) + GONE_S
 
     def follows(self, group: Iterable[PeerID]) -> bool:
-        """Tell whether one of those with whom we averaged last has just left with the outcome: then it is ours, too."""
+        """Tell whether a member of our last round has just left, so that we keep that round's
+        result.
+        """
         since_s = self._stopped_s - TOGETHER_S
         return self.wanted and any(self._left_s.get(peer, -math.inf) > since_s for peer in group)

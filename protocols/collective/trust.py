@@ -82,7 +82,7 @@ class Trust:
         return self.distrusted.union(recent, self.suspended)
 
     def known_for(self, rounds: int) -> frozenset[PeerID]:
-        """Return this peer and the members with whom it has shared so many rounds."""
+        """Return this peer and the members with which it has shared at least this many rounds."""
         known = (peer for peer, record in self.records.items() if record.rounds_together >= rounds)
         return frozenset((self._own, *known))
 

@@ -18,10 +18,10 @@ from murmura.protocols.ids import PeerID
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What to do about one fragment."""
+    """The outer state to adopt for one fragment, and the members that have it."""
 
     line: bytes
-    """To take over."""
+    """Its lineage hash."""
     donors: tuple[PeerID, ...]
 
 
@@ -33,11 +33,11 @@ def judge(
     counts: bool,
     alongside: int = 0,
 ) -> Verdict | None:
-    """Say whose outer state of one fragment to take, or None to keep ours.
+    """Choose the outer state to adopt for one fragment, or return None to keep ours.
 
     Args:
-      found: what members said.
-      counts: whether our own state is one to keep; a newcomer's is not.
+      found: each member's status.
+      counts: whether our own state has a vote. That of a peer that has just joined does not.
       alongside: further members that are within a round of us, and so vote for our state.
     """
     line = mine.lines[0]
@@ -50,11 +50,11 @@ def judge(
     if not others:
         return None
     verdict = _most_common(others)
-    if verdict.line in mine.lines:  # they are behind us, on our own line
+    if verdict.line in mine.lines:  # they are behind us, on our own lineage
         return verdict if len(verdict.donors) > votes else None
     if len(verdict.donors) != votes:
         return verdict if len(verdict.donors) > votes else None
-    # Who was away for long does not undo what the other one has done meanwhile.
+    # On a tie the later version wins, so a returning peer does not undo the other's progress.
     version = others[verdict.donors[0]].version
     if version != mine.version:
         return verdict if version > mine.version else None
@@ -62,7 +62,7 @@ def judge(
 
 
 def _most_common(found: Mapping[PeerID, FragmentStatus]) -> Verdict:
-    """Return the state that most have; of several the newest."""
+    """Return the most common state, and on a tie the newest."""
     count = Counter(status.lines[0] for status in found.values())
     version = {status.lines[0]: status.version for status in found.values()}
     line = max(count, key=lambda line: (count[line], version[line], line))
@@ -71,6 +71,6 @@ def _most_common(found: Mapping[PeerID, FragmentStatus]) -> Verdict:
 
 
 def step_of(statuses: Mapping[PeerID, PeerStatus]) -> int:
-    """Return where the run is: the lower median of what members say, so that one liar cannot end it for us."""
+    """Return the lower median of the members' steps, so that one false claim cannot end the run."""
     steps = [status.step for status in statuses.values() if status.fragments]
     return statistics.median_low(steps) if steps else 0

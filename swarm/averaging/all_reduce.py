@@ -80,7 +80,7 @@ log = logging.getLogger(__name__)
 CHUNK_ELEMENTS: Final = 1 << 19
 """Elements per call: 2 MB of float32, small enough that summing overlaps with sending."""
 _ALL_HOLD_SHARE: Final = 0.1
-"""Of a round's time, to wait until the others hold the mean, too: a copy takes about as long."""
+"""How long to wait for the others to hold the mean, as a share of the round: about a copy's time."""
 _DIAL_S: Final = 10.0
 _SLOW_BYTES_PER_S: Final = 1 << 17
 """The bandwidth assumed for the first exchange, which includes connecting through NATs."""
@@ -115,23 +115,23 @@ class Averaged:
     """The result of a round, which is identical at all members that finish it."""
 
     mean: Tensor
-    """(n,) float32, the caller's own. Empty if `encoded` holds it."""
+    """(n,) float32, owned by the caller. Empty if `encoded` holds it."""
     encoded: EncodedVector | None = None
     group: tuple[PeerID, ...]
     """The members whose vectors are in the mean, in PeerID order."""
     weights: tuple[float, ...]
     """Their weights."""
     left_out: tuple[PeerID, ...]
-    """Members of the group whose vectors are not."""
+    """The round's other members."""
     attempts: int
     bytes_sent: int
     bytes_received: int
     """This node's payload in all attempts, without framing."""
     seconds: Phases
     notes: tuple[bytes, ...] = ()
-    """Of the group, in its order."""
+    """Their notes, in the order of `group`."""
     shards: tuple[slice, ...] = ()
-    """The range of the mean that each of the group summed."""
+    """The range of the mean that each of them reduced."""
     chunks: tuple[Chunk, ...] = ()
     """The mean as it was sent, unless that was in float32."""
     inputs: Inputs | None = None
@@ -156,7 +156,7 @@ class _Wanted:
     version: int
     weight: float
     values: Tensor | None
-    """(n,) float32, memory for the mean of the first exchange. A further one has its own: the first may still be needed."""
+    """(n,) float32, the buffer for the first exchange's mean. A retry allocates its own."""
     done: trio.Event = field(default_factory=trio.Event)
     result: Averaged | RoundAbortedError | None = None
     held: _Held | None = None
@@ -164,7 +164,7 @@ class _Wanted:
 
 @dataclass(slots=True)
 class _Held:
-    """What is kept of one round, until the core says ForgetRound."""
+    """The data of one round, kept until ForgetRound."""
 
     key: str
     version: int
@@ -181,12 +181,14 @@ class Averager:
 
     Args:
       codec: a codec, or its name in `swarm.averaging.codecs.CODECS`, the same at all peers.
-      clips: peers far from most others count as if they were nearer (`swarm.averaging.clipping`); the same at all peers.
-      notary: has members sign what they hand in; all peers of the run have one, or none.
-      bandwidth: asked before each round: bytes per second of our line; members with a slow one reduce smaller parts. 0: not known, then parts are equal.
-        With a notary we always state 0, so no member of our exchanges can claim a larger part.
+      clips: clip outlying vectors before averaging (`swarm.averaging.clipping`). The same at all
+        peers.
+      notary: makes members sign their vectors. Either all peers of the run have one, or none.
+      bandwidth: returns our link's bytes per second before each round; slow members reduce smaller
+        shards. 0 means unknown, and makes the shards equal. With a notary we always state 0, so
+        that no member can claim a larger shard.
       bandwidth_max: members that state more are left out.
-      look: told that peers are wanted: look in the directory, and give them to `found`.
+      look: requests a DHT lookup, whose result is passed to `found`.
       compact: a large mean may be returned as `Averaged.encoded`, to save memory.
       bounded: shards have a maximum size, and clipping keeps the weights of `bounding`. The same at
         all peers, so it is off in runs that earlier releases can join.
@@ -237,7 +239,7 @@ class Averager:
         self._wanted: dict[str, _Wanted] = {}
         self._held: dict[bytes, _Held] = {}
         self._last: dict[str, Averaged] = {}
-        """What the last round of a key came to, without its mean."""
+        """By key: the last round's result, without its tensors."""
         self._changed = trio.Event()
         self._bandwidth = bandwidth
         self._gathering: Gathering | None = None
@@ -246,10 +248,10 @@ class Averager:
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
         )
         self.limits = Limits(body_bytes_max=5 * chunk_elements, tensors_max=2)
-        """Of a message to the service, and of an answer: one chunk."""
+        """The size limit of a request or response: one chunk."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled; also for rounds that others want, as their meeting place."""
+        """Run until cancelled. This peer also serves as the rendezvous peer of others' rounds."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             if self._tools.notary is not None:
@@ -260,7 +262,7 @@ class Averager:
             await self._driver.run()
 
     def wire(self) -> Mapping[str, Endpoint]:
-        """Name the services that peers call."""
+        """Return the services that peers call."""
         notary = self._tools.notary
         wire = {AVERAGING_SERVICE: Endpoint(self.answer, lambda peer: self.limits)}
         return wire if notary is None else {**wire, **notary.wire(self.limits)}
@@ -270,7 +272,7 @@ class Averager:
         self._driver.feed(ContactsFound(trio.current_time(), tuple(peers)))
 
     def expect(self, gathering: Gathering) -> None:
-        """Say whom groups wait for, and for how long."""
+        """Set which peers a group waits for, and for how long."""
         if gathering != self._gathering:
             self._gathering = gathering
             self.core.expect(gathering)
@@ -286,11 +288,11 @@ class Averager:
             del self._bounds[key]
 
     def lost(self, peer: PeerID) -> None:
-        """The transport cannot reach a peer any more."""
+        """Report that the transport cannot reach a peer."""
         self._driver.feed(PeerDown(trio.current_time(), peer))
 
     def detail(self) -> dict[str, Any]:
-        """Return rows of the status, by key."""
+        """Return the status of each key."""
         now_s = trio.current_time()
         return {
             key: account.shown(now_s) | {"last": _shown(self._last.get(key))}
@@ -309,21 +311,21 @@ class Averager:
         note: bytes = b"",
         codec: BlockCodec | None = None,
     ) -> Averaged:
-        """Average a vector with the others that want the same round; one at a time for a key.
+        """Average a vector with the peers that request the same round, one at a time per key.
 
         Args:
           key: what is averaged; all peers' vectors of a key have one length.
-          version: larger than any that has begun here under this key before.
+          version: must exceed every version whose round has started here under this key.
           vector: (n,) float32. Must not change before this returns or raises.
           weight: more than 0, at most `AveragingSpec.weight_max`.
-          common: peers for whom it differs are in no group together.
-          spare: (n,) float32 that nobody uses, such as an earlier mean: the new one may be put there, which saves making memory
-            for it in each round.
+          common: only peers with the same value form a group.
+          spare: (n,) float32, an unused buffer such as an earlier mean. It may receive the new
+            mean, which saves an allocation.
           note: delivered to the whole group, in `Averaged.notes`.
           codec: replaces the averager's own `BlockCodec` in this round.
         Raises:
           RoundAbortedError: nothing was averaged, and nothing changed.
-          NotFiniteError: the vector has gone non-finite; it was sent to nobody.
+          NotFiniteError: the vector is not finite, and was not sent.
         """
         if str(vector.dtype) != "torch.float32" or vector.dim() != 1:
             raise LocalProtocolError("only a float32 vector can be averaged")
@@ -369,7 +371,7 @@ class Averager:
         return await self._owned(result, wanted)
 
     def _usable(self, spare: Tensor | None, vector: Tensor) -> Tensor | None:
-        """Return memory for a mean: the spare one, unless others are still served from it, or a notary keeps means."""
+        """Return a buffer for the mean: `spare`, unless it is still served or a notary keeps means."""
         means = (held.mean.values for held in self._held.values() if held.mean)
         served = {mean.data_ptr() for mean in means if isinstance(mean, Tensor)}
         if spare is None or spare.data_ptr() in served or self._tools.notary is not None:
@@ -379,9 +381,9 @@ class Averager:
         return spare
 
     async def _owned(self, result: Averaged, wanted: _Wanted) -> Averaged:
-        """Return the average in memory that nobody is served from any more.
+        """Return the result in memory that is no longer served to other members.
 
-        Mostly all members hold it some milliseconds later than we do. Who does not is served from here, and we get a copy.
+        Usually all hold the mean within milliseconds. Otherwise the caller gets a copy.
         """
         held = wanted.held
         assert held is not None
@@ -434,7 +436,7 @@ class Averager:
     def _start(
         self, effect: StartExchange | FetchMean, job: Callable[..., Awaitable[None]], *args: Any
     ) -> None:
-        """Do this for a round, and nothing else from now on."""
+        """Start a job for a round, and cancel its previous one."""
         held = self._held.setdefault(effect.round_id, _Held(effect.key, effect.version))
         self._stop(held)
         held.scope = trio.CancelScope()
@@ -501,7 +503,7 @@ class Averager:
         self._driver.feed(ExchangeFailed(now_s, effect.round_id, effect.exchange, peer))
 
     async def _ready(self, held: _Held, round_id: bytes, mean: Mean) -> None:
-        # The codec thread was waited for whatever happened meanwhile: the core may want something else by now.
+        # Waiting for the codec thread is not cancellable, so this job may be obsolete by now.
         await trio.lowlevel.checkpoint_if_cancelled()
         held.mean = mean
         now_s = trio.current_time()
@@ -552,7 +554,7 @@ class Averager:
         wanted.done.set()
 
     def _give_up(self, key: str, version: int) -> None:
-        """Send nothing any more of a vector that may change now."""
+        """Stop sending a round's vector, because the caller may now change it."""
         for held in self._held.values():
             if (held.key, held.version) == (key, version):
                 self._stop(held)
@@ -569,10 +571,10 @@ class Averager:
         self._changed.set()
         self._changed = trio.Event()
 
-    # --- what others ask ---
+    # --- requests from members ---
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call, or take one cast, of the service `averaging`."""
+        """Handle one request or one-way message of the service `averaging`."""
         if not is_call(incoming.message):
             message = decode_message_untrusted(incoming.message)
             self._driver.feed(Received(trio.current_time(), incoming.peer, message))
@@ -589,7 +591,7 @@ class Averager:
                 assert_never(call)
 
     async def _exchange_of(self, call: ChunkCall) -> Exchange:
-        """Return the exchange that is meant; it may begin here a little later than there."""
+        """Return the exchange of a call, and wait for it if it has not started here yet."""
         with trio.move_on_after(_NOT_BEGUN_S):
             while True:
                 held = self._held.get(call.round_id)
@@ -615,7 +617,7 @@ class Averager:
 
 
 def _shown(last: Averaged | None) -> dict[str, Any] | None:
-    """Return what a status says of a round."""
+    """Summarize a round for the status."""
     if last is None:
         return None
     seconds = last.seconds

@@ -1,7 +1,7 @@
-"""Butterfly all-reduce, the arithmetic: every member reduces one part of a flat vector and gives it to the others.
+"""The arithmetic of a butterfly all-reduce, in which each member reduces one shard ("part").
 
-The result must be the same bits at every member and for any number of threads. So sums have one order (that of the
-PeerIDs), tensor operations are elementwise, and the only real reduction is exact (`squared_norm`).
+The result must be bitwise identical for all members and thread counts. Sums are therefore in PeerID
+order and elementwise, and `squared_norm` uses a fixed grouping.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from murmura.swarm.hosting.progress import advance
 from murmura.swarm.tensors.wire import bytes_of
 
 _ROW: Final = 1024
-"""Elements summed by one thread in one go; fixed, because another grouping rounds differently."""
+"""Elements that one thread sums at once. Fixed, because another grouping rounds differently."""
 _BLOCK: Final = 1024 * _ROW
 
 
 def part_slices(elements: int, members: int) -> tuple[slice, ...]:
-    """Cut a vector in one part per member, in PeerID order: sizes differ by at most one, and may be zero."""
+    """Split a vector into one shard per member. Sizes differ by at most one, and may be zero."""
     size, larger = divmod(elements, members)
     ends = [size * (index + 1) + min(index + 1, larger) for index in range(members)]
     return tuple(slice(start, end) for start, end in zip([0, *ends], ends, strict=False))
@@ -32,12 +32,12 @@ def part_slices(elements: int, members: int) -> tuple[slice, ...]:
 
 @torch.no_grad()
 def reduce_part(contributions: Sequence[Tensor]) -> Tensor:
-    """Add the members' contributions to one part.
+    """Sum the members' contributions to one shard.
 
     Args:
       contributions: (n,) float32 or float64 each, all of one dtype, in PeerID order. They are not changed.
     Returns:
-      (n,) of the same dtype, in memory of its own.
+      (n,) of the same dtype, newly allocated.
     """
     first, *others = contributions
     if any(other.shape != first.shape or other.dtype != first.dtype for other in others):
@@ -62,15 +62,15 @@ def squared_norm(part: Tensor) -> float:
 
 
 def part_hash(part: Tensor) -> bytes:
-    """Return SHA-256 of the part's bytes: equal hashes, equal bits."""
+    """Return the SHA-256 of a shard's bytes."""
     return hashlib.sha256(bytes_of(part)).digest()
 
 
 def clip_scale(squared_norms: Sequence[float], *, clip_norm: float) -> float:
-    """Return what to multiply a gradient by so that its norm is at most `clip_norm`; at most 1.0.
+    """Return the factor, at most 1.0, that clips a gradient's norm to `clip_norm`.
 
     Args:
-      squared_norms: of the mean gradient, one per stage, or one per part of every stage; the order does not matter.
+      squared_norms: of the mean gradient, one per stage or per shard, in any order.
       clip_norm: 0 turns clipping off.
     """
     norm = math.sqrt(math.fsum(squared_norms))

@@ -38,7 +38,7 @@ class Codec(Protocol):
         ...
 
     def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
-        """Return (n,) float32 of tensors that have these specs. Values that are not finite stay so."""
+        """Return (n,) float32 from tensors that match `specs`. Non-finite values are preserved."""
         ...
 
 
@@ -121,9 +121,9 @@ class Int8:
             first = start // self._block
             scale = torch.maximum(block.amax(1), -block.amin(1)).div_(127.0)
             scales[first : first + rows] = scale
-            # A block of zeros has scale 0: divided by something else it stays zeros.
+            # A block of zeros has scale 0, and must stay zero.
             inverse = torch.where(scale > 0, scale.reciprocal(), 0.0).nan_to_num_(posinf=0.0)
-            # By way of int16: ten times as fast as float32 to int8 in one step.
+            # Converting through int16 is ten times as fast as float32 to int8 directly.
             rounded = torch.mul(block, inverse[:, None]).round_().to(torch.int16)
             quantized[start:end].view(rows, -1).copy_(rounded)
         return to_wire(quantized), to_wire(scales)

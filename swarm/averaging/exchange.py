@@ -60,7 +60,7 @@ IN_FLIGHT_ALL: Final = 64
 SHARD_RATIO_MAX: Final = 2
 """The largest shard over the equal one, whatever bandwidth its owner states."""
 _BUSY_S: Final = 1.0
-"""The longest between two tries at a member that says it is busy."""
+"""The longest pause before retrying a busy member."""
 _OWNERS_SHARE: Final = 0.7
 """An owner times out after this share of the deadline, so it is not blamed for a late member."""
 
@@ -78,23 +78,23 @@ class ExchangeFailedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Mean:
-    """A finished mean, and what others may still ask of it."""
+    """A finished mean, with the encoded chunks that other members may still fetch."""
 
     exchange: int
     digests: tuple[bytes, ...]
     values: Vector
-    """(n,) float32. With a direct codec `chunks` share its memory: it must not change while others may ask."""
+    """(n,) float32. With a direct codec it shares memory with `chunks`, and must not change."""
     chunks: tuple[tuple[Chunk, ...], ...]
-    """Encoded, by part."""
+    """The encoded chunks of each shard."""
     signatures: Mapping[int, bytes] = field(default_factory=dict)
-    """Of each part's owner, in a verified run."""
+    """By shard: its owner's signature, in a verified run."""
     shards: tuple[slice, ...] = ()
     """The range that each member summed."""
 
 
 @dataclass(slots=True)
 class Tools:
-    """What exchanges of one node share."""
+    """The resources and options that a node's exchanges share."""
 
     caller: Caller
     codec_thread: ComputeThread
@@ -103,7 +103,7 @@ class Tools:
     clips: bool = False
     """Means are clipped: see `swarm.averaging.clipping`."""
     notary: Notary | None = None
-    """Holds members to what they have signed."""
+    """Checks members' values against their signed commitments."""
     stall_s: float = math.inf
     """The longest wait for one chunk, however long the whole exchange may take."""
     compact: bool = False
@@ -139,7 +139,7 @@ def _size(chunk: Chunk) -> int:
 
 @dataclass(slots=True)
 class _Sum:
-    """One chunk of our own part."""
+    """The reduction of one chunk of our shard."""
 
     received: dict[PeerID, Chunk] = field(default_factory=dict)
     all_here: trio.Event = field(default_factory=trio.Event)
@@ -148,7 +148,7 @@ class _Sum:
 
 
 def digest_of(chunks: Sequence[Chunk]) -> bytes:
-    """Hash one part of a mean: over the hashes of its chunks, which can be made as they come."""
+    """Hash a shard of a mean from its chunks' hashes, so that it can be computed incrementally."""
     return _digest_of_hashes([_hash(chunk) for chunk in chunks])
 
 
@@ -188,7 +188,7 @@ class Cut:
         self.chunks = [chunk_spans(shard, tools.chunk_elements) for shard in self.shards]
 
     def owned(self) -> Iterator[tuple[PeerID, slice]]:
-        """Yield every chunk of the vector, in order, with who sums it."""
+        """Yield each chunk of the vector in order, with its owner."""
         for peer, spans in zip(self.members, self.chunks, strict=True):
             yield from ((peer, span) for span in spans)
 
@@ -199,11 +199,11 @@ class Cut:
 
 
 class Exchange:
-    """Our part in one exchange, on both sides of the calls.
+    """This member's side of one exchange: it sends to the other shards, and reduces its own.
 
     Args:
       values: (n,) float32, memory for the mean; None leaves it encoded.
-      count: what is sent and received is added to it.
+      count: accumulates the bytes sent and received.
       inputs: bounds the members' weights and values in our shard.
     """
 
@@ -232,7 +232,7 @@ class Exchange:
         self._encoded: list[list[Chunk]] = [[()] * len(spans) for spans in self._cut.chunks]
         self._hashes: list[list[bytes]] = [[b""] * len(spans) for spans in self._cut.chunks]
         self._signatures: dict[int, Any] = {}
-        """Under the members' parts of the mean, by part; ours, too."""
+        """By shard: its owner's signature, including ours."""
         self._values = values
         self._over = False
         self._count = count
@@ -242,7 +242,7 @@ class Exchange:
             self._promise = Promise(tools.notary, effect, me, owned, vector)
 
     async def run(self) -> Mean:
-        """Exchange with all members. Raises ExchangeFailedError, naming the one that does not deliver."""
+        """Run the all-reduce. Raises ExchangeFailedError, which names a member that failed."""
         failures: list[ExchangeFailedError] = []
         try:
             await self._commit()
@@ -279,7 +279,7 @@ class Exchange:
         return Mean(self.effect.exchange, digests, values, chunks, signatures, self._cut.shards)
 
     async def _commit(self) -> None:
-        """Sign what we will send, and know what the others have signed, before anything is sent. Raises ExchangeFailedError."""
+        """Exchange signed commitments before any values are sent. Raises ExchangeFailedError."""
         if self._promise is None:
             return
         encode = self._tools.codec.encode
@@ -293,7 +293,7 @@ class Exchange:
             raise ExchangeFailedError(error.peer, error.reason) from error
 
     def _check_sums(self, promise: Promise, digests: Sequence[bytes]) -> None:
-        """Have it signed by each member what it has summed. Raises ExchangeFailedError."""
+        """Check that each owner has signed its shard of the mean. Raises ExchangeFailedError."""
         for part, peer in enumerate(self._cut.members):
             signature = self._signatures.get(part)
             is_empty = not self._cut.chunks[part]
@@ -302,7 +302,7 @@ class Exchange:
                 raise ExchangeFailedError(peer, "has not signed its sum")
 
     def stop(self) -> None:
-        """Nobody is answered any more."""
+        """Refuse all pending and further calls."""
         self._give_up()
 
     def _give_up(self) -> None:
@@ -364,7 +364,7 @@ class Exchange:
                 )  # fmt: skip
             except CallError as error:
                 if error.code == "overtaken":
-                    # It goes on with another attempt, or lacks somebody whom it will name: not its fault.
+                    # It has moved to a later attempt, or will accuse a missing member itself.
                     await trio.sleep(left_s + deadline_s)
                 if error.code != "busy" or left_s <= 0:
                     raise ExchangeFailedError(peer, str(error)) from error
@@ -376,19 +376,19 @@ class Exchange:
             return answer.message, tuple(answer.tensors)
 
     def _take_mean(self, part: int, chunk: int, tensors: Chunk) -> None:
-        """Check a chunk of the mean and put it in its place. Raises RemoteProtocolError."""
+        """Validate and store a chunk of the mean. Raises RemoteProtocolError."""
         span = self._cut.chunks[part][chunk]
         codec = codec_at(self._cut.mean_codec, span.start)
         values = decode_untrusted(codec, tensors, span.stop - span.start)
-        if self._values is not None and not codec.direct:  # a direct one was received there
+        if self._values is not None and not codec.direct:  # a direct one is received in place
             self._values[span] = values
         self._encoded[part][chunk] = tensors
         self._hashes[part][chunk] = _hash(tensors)
 
-    # --- our part ---
+    # --- reducing our shard ---
 
     async def _reduce_all(self) -> None:
-        """Sum our part, chunk by chunk, as the other members' values arrive."""
+        """Reduce our shard chunk by chunk, as the other members' values arrive."""
         pace = self._tools.pace(len(self._sums), self.effect.deadline_s, _OWNERS_SHARE)
         with trio.move_on_after(self.effect.deadline_s * _OWNERS_SHARE) as scope, pace.scope:
             for chunk in range(len(self._sums)):
@@ -481,9 +481,10 @@ class Exchange:
             raise _BadChunkError(peer, error.reason) from error
 
     async def answer(self, peer: PeerID, call: ChunkCall, tensors: Chunk) -> tuple[Any, Chunk]:
-        """Take a member's values of one chunk, and return its mean once it is summed. Raises Refusal, RemoteProtocolError.
+        """Accept a member's values of one chunk, and return the chunk's mean once it is reduced.
 
-        With the last chunk comes our signature under all of them, in a verified run.
+        In a verified run, the last chunk comes with our signature of the shard. Raises Refusal and
+        RemoteProtocolError.
         """
         if self._over:
             raise Refusal("overtaken", "this exchange is over here")
@@ -493,7 +494,7 @@ class Exchange:
             )
         entry = self._sums[call.chunk]
         self._count.received += _size(tensors)
-        if peer not in entry.received:  # else it asks again, and the first time counts
+        if peer not in entry.received:  # a retry does not replace the first values
             entry.received[peer] = tensors
             if len(entry.received) == len(self._cut.members) - 1:
                 entry.all_here.set()
@@ -515,7 +516,7 @@ class _BadChunkError(Exception):
 async def fetch_mean(
     tools: Tools, effect: FetchMean, elements: int, count: Bytes, own: OwnUpdate | None = None
 ) -> Mean:
-    """Get a finished mean from those who hold it, one after the other. Raises ExchangeFailedError, naming the last.
+    """Fetch a finished mean, trying each holder. Raises ExchangeFailedError, naming the last.
 
     Args:
       own: a mean that is far from it is refused.
@@ -545,7 +546,7 @@ def _is_far(own: OwnUpdate, mean: Mean, cut: Cut) -> bool:
 def _owner_signature(
     notary: Notary, effect: FetchMean, part: int, holder: PeerID, signature: Any
 ) -> bytes:
-    """Check that a part's owner has signed it, or the holder could frame it with a false sum.
+    """Check that a shard's owner has signed it, or the holder could frame it with a false sum.
 
     Raises ExchangeFailedError. The holder is not blamed: earlier releases send no signature.
     """
@@ -589,7 +590,7 @@ async def _fetch_from(
 
 
 def _places(codec: Codec, span: slice) -> list[memoryview]:
-    """Return memory for one chunk of a mean, so that no answer can take more."""
+    """Allocate the buffers for one chunk of a mean, which also bounds the response's size."""
     specs = codec_at(codec, span.start).specs(span.stop - span.start)
     return [allocate(spec.byte_count) for spec in specs]
 
@@ -601,7 +602,7 @@ def _take_part(
     chunks: Sequence[Chunk],
     digest: bytes,
 ) -> None:
-    """Check one part of a mean that was fetched, and put it in its place. Raises RemoteProtocolError."""
+    """Validate and store one shard of a fetched mean. Raises RemoteProtocolError."""
     for span, tensors in zip(spans, chunks, strict=True):
         decoded = decode_untrusted(codec_at(codec, span.start), tensors, span.stop - span.start)
         if values is not None:

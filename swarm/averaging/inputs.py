@@ -18,7 +18,7 @@ from murmura.swarm.hosting import spool
 
 
 class Inputs:
-    """Of one exchange. Sequences have an item for each member. Used on the codec thread.
+    """The inputs of one exchange. Sequences have an item per member. Used on the codec thread.
 
     Args:
       weights: replace those that the members claim.

@@ -18,11 +18,13 @@ from murmura.swarm.calls import WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 
 FAR_OFF: Final = 8.0
-"""Times the length of our own numbers, and of those who have trained longer. Of honest means it is 1 to 2, under attack up to 3."""
+"""The largest distance of a mean from our vector, relative to that vector's norm and scaled for
+members that trained longer. Honest means give 1 to 2, and means under attack up to 3.
+"""
 
 
 class NotCommittedError(Exception):
-    """An exchange cannot begin, because of one member."""
+    """An exchange cannot start, because one member has not committed to its vector."""
 
     def __init__(self, peer: PeerID, reason: str) -> None:
         super().__init__(reason)
@@ -31,22 +33,22 @@ class NotCommittedError(Exception):
 
 
 class Notary(Protocol):
-    """One peer's, for all its exchanges."""
+    """Signs and checks the commitments of all of one peer's exchanges."""
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled."""
+        """Run until cancelled."""
         ...
 
     def wire(self, limits: Limits) -> Mapping[str, Endpoint]:
-        """Name the services that members call.
+        """Return the services that members call.
 
         Args:
-          limits: one chunk has room in them.
+          limits: large enough for one chunk.
         """
         ...
 
     def weights(self, members: Sequence[Member]) -> Sequence[float]:
-        """Return what the numbers of each member of an exchange count, the same at all of them. Whose count nothing sums nothing."""
+        """Return each member's effective weight, the same at all members. Weight 0 owns no shard."""
         ...
 
     async def commit(
@@ -56,12 +58,12 @@ class Notary(Protocol):
         hashes: Sequence[bytes],
         vector: Tensor,
     ) -> None:
-        """Give all members our signature, and return when all of theirs are here. Raises NotCommittedError.
+        """Send our signed commitment to all members, and wait for theirs. Raises NotCommittedError.
 
         Args:
-          owned: each chunk of the vector, with who sums it.
-          hashes: of our own chunks, in this order.
-          vector: (n,) float32, ours. Nobody changes it any more.
+          owned: each chunk of the vector, with its owner.
+          hashes: the hashes of our chunks, in that order.
+          vector: (n,) float32, our vector. It must not change afterwards.
         """
         ...
 
@@ -73,29 +75,32 @@ class Notary(Protocol):
         found: bytes,
         data: Sequence[WireTensor],
     ) -> bool:
-        """Keep a chunk that a member has sent, which has this hash; False when it had signed another. On a codec thread."""
+        """Store a member's chunk, and tell whether its hash `found` matches the commitment.
+
+        Runs on a codec thread.
+        """
         ...
 
     def sign_sum(self, exchange: StartExchange, found: bytes) -> bytes:
-        """Return our signature under our part of the mean, which has this hash."""
+        """Sign the hash of our shard of the mean."""
         ...
 
     def take_sum(
         self, exchange: StartExchange | FetchMean, peer: PeerID, found: bytes, signature: bytes
     ) -> bool:
-        """Keep what a member has signed of its part of the mean, which has this hash here; False when that is something else."""
+        """Store an owner's signature of its shard, and tell whether it covers the hash `found`."""
         ...
 
     def agreed(self, round_id: bytes, exchange: int, mean: Tensor) -> None:
-        """The mean of this exchange counts, and is held here: (n,) float32, which nobody changes any more."""
+        """Record a round's committed mean, (n,) float32, which must not change afterwards."""
         ...
 
 
 class Promise:
-    """What the members of one exchange have signed, and the numbers that we have handed in.
+    """The commitments of one exchange, and the vector that we have submitted.
 
     Args:
-      owned: each chunk of the vector, in order, with who sums it.
+      owned: each chunk of the vector in order, with its owner.
     """
 
     def __init__(
@@ -115,19 +120,19 @@ class Promise:
         self._own = OwnUpdate(vector, weight, exchange.members)
 
     async def commit(self, hashes: Sequence[bytes]) -> None:
-        """Sign, and return when all have. Raises NotCommittedError."""
+        """Send our commitment, and wait for the others. Raises NotCommittedError."""
         await self._notary.commit(self._exchange, self._owned, hashes, self._vector)
 
     def is_kept(self, peer: PeerID, span: slice, found: bytes, data: Sequence[WireTensor]) -> bool:
-        """Tell whether a member has sent what it had signed, by its hash."""
+        """Tell whether a chunk's hash matches its sender's commitment."""
         return self._notary.take(self._exchange, peer, self._places[span.start], found, data)
 
     def sign_sum(self, found: bytes) -> bytes:
-        """Return our signature under our part of the mean."""
+        """Sign the hash of our shard of the mean."""
         return self._notary.sign_sum(self._exchange, found)
 
     def is_signed_sum(self, peer: PeerID, found: bytes, signature: Any) -> bool:
-        """Tell whether a member has signed its part of the mean as it has come to us, by its hash."""
+        """Tell whether an owner's signature covers the shard that we received."""
         is_one = isinstance(signature, bytes)
         return is_one and self._notary.take_sum(self._exchange, peer, found, signature)
 
@@ -137,22 +142,23 @@ class Promise:
 
 
 class OwnUpdate:
-    """Our vector, as the measure of what a mean of these members can be."""
+    """Our vector, as a reference for whether a mean of these members is plausible."""
 
     def __init__(self, vector: Tensor, weight: float, members: Sequence[Member]) -> None:
         self._vector = vector
         usual = sorted(member.weight for member in members)[len(members) // 2]
         self._trained = max(1.0, usual / weight)
-        """How much longer others have trained."""
+        """The median member's weight over ours, and at least 1."""
 
     @functools.cached_property
     def _length(self) -> float:
         return float(self._vector.norm())
 
     def is_far_off(self, mean: Tensor, span: slice) -> bool:
-        """Tell whether a chunk of a mean (n,) is none of numbers like ours.
+        """Tell whether a chunk of a mean (n,) is implausibly far from our vector.
 
-        When more than half of the members find that, it does not count: so a wrong sum, which is proven later, does no great harm.
+        A mean that most members refuse is not committed, which bounds the harm of a false sum until
+        an audit proves it.
         """
         own = self._vector[span]
         usual = self._length * math.sqrt((span.stop - span.start) / len(self._vector))

@@ -10,20 +10,20 @@ from murmura.swarm.averaging.butterfly import part_slices
 def part_spans(
     elements: int, bandwidths: Sequence[float], share_max: float = 1.0
 ) -> tuple[slice, ...]:
-    """Cut a vector so that all members are done at the same time; a slow one gets a small part, or an empty one.
+    """Split a vector so that all members finish together. A slow member's shard may be empty.
 
-    With a share f of the vector a member of n receives, and sends, (1 - f) + (n - 1) f of it: its own numbers of the others'
-    parts, and the others' of its own. So at bandwidth b it takes (1 + (n - 2) f) / b, and the shares are those for which
-    this is the same for all whose share is not 0.
+    In a group of n, a member with a share f sends and receives (1 - f) + (n - 1) f of the vector:
+    its values of the other shards, and the others' values of its own. At bandwidth b this takes (1
+    + (n - 2) f) / b. The shares make that time equal for all members whose share is not 0.
 
     Args:
-      bandwidths: bytes per second, by member; equal parts when one of them is 0, which means not known.
-      share_max: the parts are made more equal until none exceeds this share of the vector.
+      bandwidths: bytes per second, by member. If any is 0 (unknown), the shards are equal.
+      share_max: the shards are made more equal until none exceeds this share of the vector.
     """
     count = len(bandwidths)
     if count <= 2 or min(bandwidths) <= 0 or min(bandwidths) == max(bandwidths):
         return part_slices(elements, count)
-    # Take the slowest out until the rest share everything: then (1 + (n - 2) f) = t b with the f adding up to 1.
+    # Drop the slowest until 1 + (n - 2) f = t b has no negative f, with the f summing to 1.
     order = sorted(range(count), key=lambda index: -bandwidths[index])
     time = 0.0
     while order:
@@ -45,6 +45,6 @@ def part_spans(
 
 
 def chunk_spans(span: slice, chunk_elements: int) -> tuple[slice, ...]:
-    """Cut a part in chunks; all but the last are of this size."""
+    """Split a shard into chunks. Only the last may be shorter than `chunk_elements`."""
     starts = range(span.start, span.stop, chunk_elements)
     return tuple(slice(start, min(start + chunk_elements, span.stop)) for start in starts)

@@ -12,5 +12,6 @@ One round, in the order of the paper's algorithm 1:
 
 `protocols.collective` decides when each happens, and `peer` executes its decisions. The outer
 state is the outer parameters and the outer optimizer's state; it is identical on all peers. A
-`line` is the lineage hash that identifies one outer state.
+`line` is the lineage hash that identifies one outer state. The Byzantine defences do not depend on
+the outer method, so they call whatever a member submits its *update*.
 """

@@ -51,7 +51,7 @@ class AdaptivePeer(CollectivePeer):
         )
 
     def annotate(self, progress: Progress) -> Progress:
-        """Add what only a run with shared work knows."""
+        """Add the run's speed, the speedup and any standby to a progress report."""
         core, recent = self.core, self._throughput.recent
         overall = self._speedup(self._throughput.overall, shared=self._was_shared)
         progress = replace(

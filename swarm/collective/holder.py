@@ -110,7 +110,7 @@ class Holder:
         return self.is_alone and max(self.step, self.learner.trained) > averaged_at
 
     def mean_size(self, fragment: int, members: int) -> int:
-        """Return the length of the vector that results from a round of so many members."""
+        """Return the length of the vector that a round with this many members produces."""
         return self.fragments.size(fragment)
 
     # --- on the compute thread ---
@@ -129,7 +129,9 @@ class Holder:
         return trained
 
     def is_used(self, peer: PeerID) -> bool:
-        """Tell whether a peer's work counts already."""
+        """Tell whether a peer's outer gradients are used. In a verified run, that follows
+        probation.
+        """
         return True
 
     def weight(self, steps: float) -> float:

@@ -27,7 +27,7 @@ class Fragments:
     """Where the fragments lie in a flat vector.
 
     Args:
-      names: of the tensors in each, see `protocols.collective.fragments.cut`.
+      names: the tensors of each fragment; see `protocols.collective.fragments.cut`.
     """
 
     def __init__(self, layout: Layout, names: Sequence[Sequence[str]]) -> None:

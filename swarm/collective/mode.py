@@ -52,7 +52,7 @@ from murmura.swarm.whole_model.own_note import OwnNote, own_note
 log = logging.getLogger(__name__)
 
 _MISSED_MAX: Final = 3
-"""Rounds missed in a row; more are a problem that a person should look at."""
+"""More consecutive missed rounds than this make the node unhealthy."""
 _DISTRUSTED: Final = "the other members reject this node's updates: check it with `murmura doctor`"
 _CROWDED: Final = (
     "the run has more peers than `group_max` and no recipe: its groups train different models"
@@ -76,13 +76,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         """Checkpoints of the local model, with its steps since the last round. None if unusable."""
 
     async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
-        """All peers begin with the same parameters."""
+        """Build the model from the run's seed, and load a checkpoint if there is one."""
         compute = resources.compute
         if self._run.security.verify:
             log.warning("a verified run trains on the CPU only, so that others can recompute it")
 
         def build() -> Holder:
-            # Others recompute what a member of a verified run has done, and no two kinds of device round alike.
+            # Verified work is recomputed by others, and devices differ in rounding.
             device = "cpu" if self._run.security.verify else compute.device
             room_bytes = None if self._run.security.verify else compute.room_bytes
             learner = self._build_learner(task, batches, self._run.seed, device, room_bytes)
@@ -208,7 +208,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     async def _averaged(self, resources: Resources, *, last: bool = False) -> None:
         if self._is_over and not last:
-            return  # the last rounds are not over: there is one checkpoint of them all
+            return  # `_finished` writes one checkpoint after all final rounds
         for part in self._outer_part():
             await self._offer(part, resources, last=last)
 

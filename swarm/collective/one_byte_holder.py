@@ -42,7 +42,7 @@ class OneByteHolder(Holder):
         super().__init__(learner, run.settings(CollectiveSpec), folder=folder)
         self._run, self._name = run, member_name(me)
         self._slopes: list[float] = []
-        """At the current outer state. After a missed round, further steps repeat the directions."""
+        """The slopes at the current outer state. After a missed round, the directions repeat."""
 
     @property
     def _own_is_best(self) -> bool:

@@ -16,7 +16,7 @@ from murmura.swarm.collective.peer import CollectivePeer
 
 class OwnDataPeer(CollectivePeer):
     _reported: dict[PeerID, float]
-    """With the newest mean of fragment 0. The ledger caps these at a full batch per step."""
+    """Each member's samples in the newest mean of fragment 0. The ledger caps them."""
 
     async def _begin_round(self, wanted: BeginRound) -> None:
         quota, steps = self._holder.quota, self.core.fragments[wanted.fragment].submitted

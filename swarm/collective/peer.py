@@ -169,7 +169,9 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._groups: dict[int, tuple[bytes, ...]] = {}
         """The members whose outer gradients are in those means."""
         self._weights: dict[PeerID, float] = {}
-        """In the newest mean of fragment 0. Every fragment covers the same steps."""
+        """The members' weights in the newest mean of fragment 0. All fragments cover the same
+        steps.
+        """
         self._submitted = {index: vector for index, (_, vector) in holder.maybe_submitted.items()}
         """By fragment: our proposal in the current round, or in the last one if it was missed."""
         holder.maybe_submitted = {}
@@ -319,7 +321,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._driver.feed(Trained(trio.current_time(), trained.finite))
 
     def _train_and_evaluate(self, step: int) -> tuple[TrainedBatch, Evaluation | None]:
-        """On the compute thread."""
+        """Take one local step, and evaluate if that is due. Runs on the compute thread."""
         started_s = time.perf_counter()
         trained = self._holder.train(step)
         self._holder.training_seconds += time.perf_counter() - started_s
@@ -496,11 +498,11 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             await self._change_outer(
                 functools.partial(self._holder.adopt, fragment, state, history, counted=submitted)
             )
-            if self.screening and self.screening.trust.is_distrusted:  # nobody will take our work
+            if self.screening and self.screening.trust.is_distrusted:  # the others reject our work
                 await self._compute.run_own(self._holder.take_outer, fragment)
             if self.replay:
                 self.replay.adopted(fragment)
-            self._snapshots = self._new_snapshots()  # versions may come again on another line
+            self._snapshots = self._new_snapshots()  # another lineage may repeat versions
         except NonFiniteError:
             finite = False
         self._driver.feed(StateAdopted(trio.current_time(), fragment, finite))
@@ -509,7 +511,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
     # --- members ---
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call, or take one cast, of the service `collective`."""
+        """Handle one request or one-way message of the service `collective`."""
         message = decode_message_untrusted(incoming.message)
         match message:
             case StatusWanted():

@@ -45,10 +45,10 @@ _Rounds: TypeAlias = dict[bytes, tuple[PastRound, tuple[Chunk, ...]]]
 
 
 class Replay:
-    """Both sides, for a method with a codec of its own.
+    """Serves and replays past rounds, for an outer method with its own codec.
 
     Args:
-      steps: of the run.
+      steps: the run's length.
     """
 
     def __init__(self, resources: Resources, holder: Holder, steps: int) -> None:
@@ -94,7 +94,7 @@ class Replay:
             del kept[next(iter(kept))]
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer with nothing if the state is our newest."""
+        """Serve the round that followed a state. The response is empty if that state is our newest."""
         wanted = decode_untrusted(RoundWanted, incoming.message)
         if wanted.fragment >= len(self._holder.histories):
             raise RemoteProtocolError("there is no such fragment")

@@ -41,7 +41,7 @@ class Scorer:
         self._probe: Batch | None = None
         self._probe_rounds = 0
         self._probe_loss = math.inf
-        """The lowest on the probe so far."""
+        """The lowest loss on the probe so far."""
 
     def passes_probe(self, fragment: int, mean: Vector, rows: int) -> bool:
         """Test a mean on a few rows. A failure may be noise, which `test` decides."""

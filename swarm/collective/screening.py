@@ -75,7 +75,7 @@ class _Ballot:
     cast: trio.Event = field(default_factory=trio.Event)
     """Our own vote is final."""
     news: trio.Event = field(default_factory=trio.Event)
-    """It is decided or disputed."""
+    """Set once the ballot is decided or disputed."""
     decided: trio.Event = field(default_factory=trio.Event)
     closed: trio.Event = field(default_factory=trio.Event)
     asking: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -114,7 +114,7 @@ class Screening:
             self._tracks = {index: Track(sketcher) for index in range(len(holder.fragments))}
         self._rejected_in_row = 0
         self._sizes: dict[int, deque[float]] = defaultdict(lambda: deque(maxlen=_SIZES_KEPT))
-        """By fragment: of our updates in accepted rounds."""
+        """By fragment: the sizes of our updates in accepted rounds."""
         self._ballots: dict[int, deque[_Ballot]] = defaultdict(deque)
         self.trust = Trust(context.me)
         self.suspended: frozenset[PeerID] = frozenset()
@@ -170,9 +170,9 @@ class Screening:
         return averaged
 
     async def let_finish(self, fragment: int, votes_s: float) -> None:
-        """Wait for a test that is under way, and then briefly for the votes.
+        """Wait for a test that is in progress, and then briefly for the votes.
 
-        Called between steps: a further step on the old parameters would teach less.
+        Called between steps, because a further step on stale parameters is less useful.
         """
         ballots = self._ballots[fragment]
         if ballots and (ballot := ballots[-1]).is_testing and not ballot.closed.is_set():

@@ -55,7 +55,7 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
         return () if self._peer is None else tuple(self._peer.core.contacts)
 
     def stop(self) -> None:
-        """Be in a last average before the script leaves; `ScriptThread.free` is set when that is over."""
+        """Join one last round before the script leaves. `ScriptThread.free` is set afterwards."""
         if self._peer is None:
             self._thread.free.set()
         else:
@@ -77,7 +77,7 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
         self._thread.free.set()
 
     async def _finished(self, resources: Resources) -> None:
-        """The script goes on when the last average is in its model, so that all end with the same one."""
+        """Release the script once the final mean is in its model, so that all peers end the same."""
         await super()._finished(resources)
         if self._spec.recipe and self._peer is not None and self._model is not None:
             # Adopting a fetched state leaves rounding errors in the local parameters.

@@ -17,9 +17,9 @@ from murmura.swarm.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
-    """Tell whether the run's outer state can be made of this file. Raises StartMisfitError.
+    """Check that these checkpoints hold a valid outer state for the run. Raises StartMisfitError.
 
-    What cannot be built without the run's data, where that is not here, is not looked at: a node says so when it begins.
+    The check is skipped if the run's data is not on this machine. A node repeats it at startup.
     """
     try:
         task, method = open_task(run), method_named(run.settings(CollectiveSpec).method)

@@ -1,4 +1,4 @@
-"""How fast an adaptive run advances, compared with this machine alone. Knows no clock."""
+"""The throughput of an adaptive run, and of this machine alone. The caller supplies the time."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Throughput:
         self._full_steps_s: deque[float] = deque(maxlen=_RECENT)
         self._samples, self._seconds = 0, 0.0
         self.recent: float | None = None
-        """Of the run, over the last rounds with the same number of members."""
+        """The run's rate over the last rounds with the same number of members."""
 
     def advanced(self, now_s: float, done: int, members: int) -> None:
         """The run has trained `done` samples, and continues with this many members."""
@@ -58,11 +58,15 @@ class Throughput:
 
     @property
     def overall(self) -> float | None:
-        """Of the run, for as long as this node has taken part."""
+        """The run's rate since this node joined it."""
         return self._samples / self._seconds if self._seconds else None
 
     def alone(self, cost: Cost) -> float | None:
-        """Of this machine. Extrapolating from small batches underrates it, and so do old full ones from a busy moment."""
+        """Return this machine's rate: the faster of the extrapolated and the measured one.
+
+        Both can be too low, because small batches are inefficient and full ones may be from a busy
+        time.
+        """
         step_s = cost.step_s(self._batch)
         if len(self._full_steps_s) >= _STEPS_MIN:
             step_s = min(step_s, statistics.median(self._full_steps_s))

@@ -29,17 +29,17 @@ from murmura.swarm.learner.task import Task
 
 WORKED: Final = "worked"
 ROUNDS_MAX: Final = 4
-"""Of local steps, that are handed in at once by who has missed rounds; then it begins anew."""
+"""The most rounds' worth of local steps in one outer gradient. After that they are discarded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """An outer state that peers have begun with."""
+    """An outer state from which peers started their local steps."""
 
     line: bytes
     version: int
     parameters: Tensor
-    """(n,) float32, nobody's to change."""
+    """(n,) float32, read-only."""
 
 
 class LocalSteps:
@@ -51,7 +51,7 @@ class LocalSteps:
         self.steps = 0
 
     def begin(self, base: Base, peer: PeerID) -> None:
-        """Go to an outer state."""
+        """Restart from an outer state, with the batches of `peer`."""
         self._base = base
         seed = digest("local steps", base.line, bytes(peer))
         self.learner.hosted.restart(base.parameters)
@@ -60,7 +60,7 @@ class LocalSteps:
         self.steps = 0
 
     def train(self) -> TrainedBatch:
-        """Do the next one."""
+        """Take the next local step."""
         learner = self.learner
         learner.batches = self._batches
         learner.trained = self._base.version + self.steps
@@ -71,13 +71,13 @@ class LocalSteps:
             return TrainedBatch(float("nan"), finite=False)
 
     def outcome(self) -> Tensor | None:
-        """Return the outer gradient (n,) that these steps come to; None when it is not finite."""
+        """Return the outer gradient (n,) of these steps; None if it is not finite."""
         moved = self._base.parameters - self.learner.flat.cpu()
         return moved if bool(moved.isfinite().all()) else None
 
 
 class VerifiedHolder(Holder):
-    """The model of one peer, `me`."""
+    """Holds peer `me`'s model, and recomputes other peers' outer gradients."""
 
     def __init__(
         self, learner: Learner, spec: CollectiveSpec, run: RunSpec, task: Task, me: PeerID
@@ -88,13 +88,13 @@ class VerifiedHolder(Holder):
         self._me = me
         self._own = LocalSteps(run, task, learner)
         self._bases: dict[bytes, Base] = {}
-        """By line: the newest ones."""
+        """The most recent outer states, by lineage hash."""
         self._replayed: LocalSteps | None = None
         self.worked = Worked()
         self._begin()
 
     def _begin(self) -> None:
-        """What is handed in next begins here."""
+        """Start the next outer gradient from the current outer state."""
         history = self.histories[0]
         base = Base(history.lines[0], history.version, self.outer.parameters.clone())
         self._bases.pop(base.line, None)
@@ -104,11 +104,11 @@ class VerifiedHolder(Holder):
         self._own.begin(base, self._me)
 
     def handed_in(self) -> tuple[bytes, int]:
-        """Return the line that our outer gradient is relative to, and the local steps in it."""
+        """Return the lineage hash that our outer gradient starts from, and its local steps."""
         return self.histories[0].lines[0], self._own.steps
 
     def used(self, members: Sequence[PeerID], said: Sequence[float]) -> list[float]:
-        """Return what the work of these members counts, given what they say of it."""
+        """Return the members' effective weights, given the stated ones."""
         return self.worked.weights([member_name(peer) for peer in members], said)
 
     def note(self) -> dict[str, Any]:
@@ -119,7 +119,7 @@ class VerifiedHolder(Holder):
         self.worked = Worked.from_bytes(note.get(WORKED, b""))
 
     def is_young(self) -> bool:
-        """Tell whether nobody is known for its work yet."""
+        """Tell whether the run is in its first rounds, in which no peer has passed probation."""
         return self.worked.is_young(self._run.security.probation)
 
     def is_used(self, peer: PeerID) -> bool:
@@ -136,7 +136,7 @@ class VerifiedHolder(Holder):
         return self._own.train()
 
     def weight(self, steps: float) -> float:
-        """No more than the steps that it has done: others look at that."""
+        """Claim no more steps than were taken, because validators recompute them."""
         return float(max(1, min(steps, self._own.steps)))
 
     def apply(
@@ -162,7 +162,7 @@ class VerifiedHolder(Holder):
         *,
         counted: Tensor | None = None,
     ) -> None:
-        """Take a member's outer state. What was trained since the last average is lost: nobody could recompute it."""
+        """Adopt a member's outer state. Local steps are discarded, since they cannot be recomputed."""
         super().adopt(fragment, state, history, counted=counted)
         self.worked = Worked.from_bytes(bytes(state[WORKED].tolist()))
         self._begin()
@@ -178,10 +178,10 @@ class VerifiedHolder(Holder):
     def roll_back(self) -> None:
         self._begin()
 
-    # --- what others have done ---
+    # --- recomputing other peers' work ---
 
     def begin_again(self, line: bytes, peer: PeerID) -> LocalSteps | None:
-        """Go to where a peer began; None when that state is not kept any more."""
+        """Prepare to recompute a peer's steps from an outer state; None if that is no longer kept."""
         base = self._bases.get(line)
         if base is None:
             return None
@@ -196,7 +196,7 @@ class VerifiedHolder(Holder):
 async def recompute(
     holder: VerifiedHolder, compute: ComputeThread, line: bytes, peer: PeerID, steps: int
 ) -> Tensor | None:
-    """Return what a peer hands in after so many steps from an outer state. Step by step, so that our own training goes on."""
+    """Recompute a peer's outer gradient, one job per step so that our own training continues."""
     replayed = await compute.run_own(holder.begin_again, line, peer)
     if replayed is None:
         return None

@@ -1,9 +1,8 @@
-"""A model that stays the script's own: a copy of its parameters, made when a mode wants to look at them, and written back.
+"""A script's parameters as a flat vector, which is copied on demand and written back.
 
-between two steps     a mode looks at the model        the script goes on
-parameters  --copy--> one float32 vector  --averages--> what has changed is written into the same parameters
+parameters --copy--> one flat vector --average--> changes are written into the same parameters
 
-So a step at which nothing is averaged costs no copy, and no wait for the device.
+This happens between two steps. A step without averaging needs no copy or device synchronization.
 """
 
 from __future__ import annotations
@@ -22,8 +21,9 @@ class AttachedLearner(VectorLearner):
     """The parameters of `murmura.attach`.
 
     Args:
-      dtype: of the vector, which all peers of a run have in common whatever dtypes their parameters have.
-      statistics: names of those that are no parameters: an outer step could make a variance negative.
+      dtype: the vector's dtype, the same at all peers whatever their parameters' dtypes.
+      statistics: the names of running statistics. They are plainly averaged, because an outer step
+        could make a variance negative.
     """
 
     def __init__(
@@ -41,14 +41,13 @@ class AttachedLearner(VectorLearner):
 
     @torch.no_grad()
     def copy_in(self) -> None:
-        """Make the vector what the model is now."""
+        """Copy the parameters into the vector."""
         for (_, parameter), view in self._pairs():
             view.copy_(parameter)
 
     @torch.no_grad()
     def write_back(self) -> None:
-        """Make the model what the vector is now. Parameters that have not changed are left alone: those that are more exact
-        than the vector would be rounded."""
+        """Copy the vector into the parameters. Unchanged ones are skipped, to keep their precision."""
         for (_, parameter), view in self._pairs():
             if not torch.equal(parameter.to(view.device, view.dtype), view):
                 parameter.copy_(view)
@@ -57,7 +56,7 @@ class AttachedLearner(VectorLearner):
         return zip(self._named, self.layout.views(self.flat).values(), strict=True)
 
     def _is_finite(self) -> bool:
-        """Seen when the model is averaged: looking at each step would wait for the device."""
+        """Defer the check to averaging, because it would synchronize with the device."""
         return True
 
 

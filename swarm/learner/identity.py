@@ -1,7 +1,7 @@
-"""Which models may train together: those whose trained tensors have the same names and shapes, on the same frozen ones.
+"""A model's identity: the names and shapes of its trained tensors, and its frozen weights.
 
-Dtypes are left out, and so are the order of an optimizer's groups and what wrappers put before names: friends whose machines
-want other precisions, or who compile their model, still have the same one.
+It ignores dtypes, the order of optimizer groups and wrappers' prefixes, so peers that use another
+precision or `torch.compile` can train together.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ Named: TypeAlias = list[tuple[str, Tensor]]
 
 RUNNING_STATISTICS: Final = ("running_mean", "running_var")
 _SAMPLES: Final = 256
-"""Numbers of each frozen tensor that are compared: two base models differ in all of them, and a large one is not read through."""
+"""Elements compared per frozen tensor. Different base models differ almost everywhere."""
 _COUNT_MAX: Final = 1 << 16
-"""Tensors that one line of a run can stand for here. Only the text of an error depends on it."""
+"""The limit on tensors that a run's name ranges expand to. It only affects an error message."""
 _COPIES: Final = ": those that keep a second copy of the weights cannot take part"
 _NUMBER: Final = re.compile(r"(?:^|\.)(0|[1-9]\d{0,8})(?=\.|$)")
 _SPAN: Final = re.compile(r"(?:^|\.)(\d{1,9})-(\d{1,9})(?=\.|$)")
 
 
 def trained_and_frozen(model: nn.Module, optimizer: torch.optim.Optimizer) -> tuple[Named, Named]:
-    """Return what the optimizer trains, with the model's names in an order that all peers have, and the rest of the model.
+    """Return the trained and the other parameters, in an order that is the same for all peers.
 
-    Raises ValueError when the optimizer trains something else, or nothing.
+    Raises ValueError if the optimizer trains none of them, or tensors outside the model.
     """
     named = _plain_names(model.named_parameters())
     ours = {id(parameter) for group in optimizer.param_groups for parameter in group["params"]}
@@ -52,7 +52,7 @@ def trained_and_frozen(model: nn.Module, optimizer: torch.optim.Optimizer) -> tu
 
 
 def running_statistics(model: nn.Module) -> Named:
-    """Return the buffers that training changes and that a mean of several peers makes sense of: those of norms."""
+    """Return the running statistics of normalization layers."""
     named = _plain_names(model.named_buffers())
     return [(name, b) for name, b in named if name.endswith(RUNNING_STATISTICS)]
 
@@ -75,7 +75,7 @@ def attached_spec(trained: Named, frozen: Named) -> ScriptModelSpec:
 
 
 def folded(shapes: Mapping[str, Shape]) -> Iterator[tuple[str, Shape]]:
-    """Yield one line for all tensors that differ in the number of their layer alone, `layers.0-9.weight`."""
+    """Merge names that differ only in their layer index into ranges, such as `layers.0-9.weight`."""
     numbered: dict[tuple[str, str, Shape], list[int]] = {}
     for name, shape in shapes.items():
         if (place := _NUMBER.search(name)) is None:
@@ -90,7 +90,7 @@ def folded(shapes: Mapping[str, Shape]) -> Iterator[tuple[str, Shape]]:
 
 
 def _spans(numbers: Sequence[int]) -> Iterator[tuple[int, int]]:
-    """Yield (first, last) of each stretch without a gap."""
+    """Yield (first, last) of each run of consecutive integers."""
     first = last = numbers[0]
     for number in numbers[1:]:
         if number != last + 1:
@@ -101,7 +101,7 @@ def _spans(numbers: Sequence[int]) -> Iterator[tuple[int, int]]:
 
 
 def unfolded(lines: Mapping[str, Shape]) -> dict[str, Shape]:
-    """Return the single tensors of a run's lines, as far as there are not absurdly many."""
+    """Expand name ranges into single tensors, up to about `_COUNT_MAX`."""
     shapes: dict[str, Shape] = {}
     for line, shape in lines.items():
         span = _SPAN.search(line)
@@ -115,11 +115,11 @@ def unfolded(lines: Mapping[str, Shape]) -> dict[str, Shape]:
 
 
 def difference(run: ScriptModelSpec, ours: ScriptModelSpec) -> str:
-    """Say in what our model is another one than the run's; empty when it is none."""
+    """Describe how our model differs from the run's; empty if it does not."""
     if run.sha256 == ours.sha256:
         return ""
     theirs, own = unfolded(run.tensors or {}), unfolded(ours.tensors or {})
-    for name, shape in sorted(own.items(), key=lambda item: -len(item[1])):  # matrices say more
+    for name, shape in sorted(own.items(), key=lambda item: -len(item[1])):  # matrices first
         if name in theirs and theirs[name] != shape:
             return f"{name} has the shape {_text(theirs[name])} there, and {_text(shape)} here"
     for name, shape in theirs.items():
@@ -135,10 +135,10 @@ def difference(run: ScriptModelSpec, ours: ScriptModelSpec) -> str:
 
 
 def _plain_names(tensors: Iterable[tuple[str, Tensor]]) -> Named:
-    """Return tensors under the names that they have without `torch.compile` and wrappers, by name and number."""
+    """Return the tensors in sorted order, named as without `torch.compile` and other wrappers."""
     named = list(tensors)
     plain = [(unwrapped(name), tensor) for name, tensor in named]
-    if len(dict(plain)) < len(named):  # a model of somebody's own has such names by itself
+    if len(dict(plain)) < len(named):  # the model uses such names itself
         plain = named
     return sorted(plain, key=lambda pair: _order(pair[0]))
 
@@ -152,12 +152,12 @@ def unwrapped(name: str) -> str:
 
 
 def _order(name: str) -> list[tuple[int, str]]:
-    """Sort layer 10 behind layer 9."""
+    """Return a sort key that puts layer 10 after layer 9."""
     return [(int(step), "") if step.isdecimal() else (-1, step) for step in name.split(".")]
 
 
 def sample_of(parameter: Tensor) -> bytes:
-    """Return some numbers of a tensor, in a precision that a copy of it in another dtype has as well."""
+    """Return evenly spaced elements in bfloat16, so that copies in other dtypes compare equal."""
     flat = parameter.detach().reshape(-1)
     chosen = flat[:: max(1, flat.numel() // _SAMPLES)][:_SAMPLES]
     return bytes(bytes_of(chosen.to("cpu", torch.bfloat16)))

@@ -66,7 +66,8 @@ class Learner:
     """A model, its optimizer and schedule, and the batches it learns from.
 
     Args:
-      seed: of the initial weights: the run's if all peers start alike, otherwise the peer's own.
+      seed: the seed of the initial weights: the run's if all peers start alike, else the peer's
+        own.
       room_bytes: host memory for activations, if known. A GPU's is measured.
     """
 
@@ -85,7 +86,7 @@ class Learner:
         self._seed = seed
         self.batches = batches
         self.trained = 0
-        """Batches, also those before a roll-back: the position in the data and in the schedule."""
+        """Batches trained, including rolled-back ones: the position in the data and the schedule."""
         self.quota: Quota | None = None
         """If set, it chooses each step's samples in place of `batches`."""
         self.anchor: Tensor | None = None
@@ -261,7 +262,7 @@ class Learner:
         return self.trained, self.hosted.state()
 
     def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
-        """Return batches trained and copies of all that training depends on."""
+        """Return the batch count and a copy of the training state."""
         return self.trained, self.hosted.snapshot()
 
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:

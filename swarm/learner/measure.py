@@ -19,7 +19,7 @@ from murmura.swarm.measuring import Measured, rate
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:
-    """Yield the samples a second of training alone, on the run's data. Raises swarm.data.errors.DataError, DeviceError."""
+    """Yield this machine's samples per second on the run's data. Raises DataError, DeviceError."""
     device = find_device(device)
     task = open_task(run, path=path)
     batches = task.batches(0, salt=b"bench")
@@ -48,14 +48,14 @@ def _two_forward_passes(learner: Learner, origin: Tensor) -> None:
 def _samples_within(
     learner: Learner, step: Callable[[], object], batch: int, seconds: float
 ) -> int:
-    """Let the learner train on as many samples of each batch as it can a few times in these seconds; return how many that are.
+    """Truncate the learner's batches so that a few steps fit in `seconds`, and return their size.
 
-    A batch of a large model may take minutes.
+    A full batch of a large model may take minutes.
     """
     samples, batches = 1, learner.batches
     while samples < batch:
         learner.batches = _first(batches, samples)
-        step()  # the first one of a size chooses kernels
+        step()  # warm up: the first step of a size selects kernels
         began_s = time.perf_counter()
         step()
         if time.perf_counter() - began_s > seconds / 8:

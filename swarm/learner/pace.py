@@ -7,11 +7,11 @@ from collections import deque
 from typing import Final
 
 _LATELY: Final = 50
-"""Batches."""
+"""The window of the moving averages, in batches."""
 
 
 class Pace:
-    """Over the last batches of a peer that trains by itself. Knows no clock.
+    """Moving averages over a peer's last batches. The caller supplies the time.
 
     Args:
       batch: their usual size.
@@ -25,7 +25,7 @@ class Pace:
         self.samples_trained = 0
 
     def trained(self, now_s: float, loss: float | None, samples: int | None = None) -> None:
-        """A batch is trained; None: its loss says nothing."""
+        """Record a batch. `loss` is None if the batch was skipped or not finite."""
         self._sizes.append(self._batch if samples is None else samples)
         if loss is not None:
             self.samples_trained += self._sizes[-1]

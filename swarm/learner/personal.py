@@ -19,7 +19,7 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask
 
 _RATE_SCALES: Final = (0.1, 0.03)
-"""Of the run's peak rate. Each continues from the best model so far."""
+"""Multiples of the run's peak learning rate. Each continues from the best model so far."""
 _PATIENCE: Final = 3
 _EVALUATIONS_PER_PASS: Final = 4
 _INTERVAL_MAX: Final = 100
@@ -46,7 +46,7 @@ def personalize(
     """Train on the member's own data, at most as much as the run does. Raises DataError.
 
     Args:
-      folder: the run's, which has the member's validation split.
+      folder: the run's directory, which has the member's validation split.
     """
     task = _open_task(run, folder)
     quota, batch = task.quota, run.training.batch

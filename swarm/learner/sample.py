@@ -9,34 +9,34 @@ from typing import Final, Protocol
 
 LENGTH_BYTES: Final = 160
 SECONDS_MAX: Final = 5.0
-"""A large model writes less: nobody is to wait for it."""
+"""The time limit of a sample, which a large model therefore cuts short."""
 _SHARE: Final = 0.05
-"""Of a peer's time."""
+"""The share of a peer's time that samples may take."""
 _PROMPT_MAX: Final = 48
 _SEED: Final = 0
-"""The same each time, so that what differs is what was learned."""
+"""Fixed, so that samples differ only by what the model has learned."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What a model has written. It may be anything, so it is shown as text and nothing else."""
+    """Generated text. It is untrusted, and must be displayed as plain text."""
 
     prompt: str
-    """What it went on from: of the text that is never trained on."""
+    """The prompt, from the validation data."""
     text: str
 
 
 class Turns:
-    """When a model writes: now and then, so that training hardly waits for it."""
+    """Limits how often samples are generated, so that they hardly delay training."""
 
     def __init__(self) -> None:
         self._next_s = 0.0
 
     def take(self, write: Callable[[], Sample | None], *, last: bool) -> Sample | None:
-        """Let it write if it is time to.
+        """Generate a sample if one is due.
 
         Args:
-          last: it is the outcome that writes, which always does.
+          last: this is the final model, which always generates one.
         """
         began_s = time.perf_counter()
         if began_s < self._next_s and not last:
@@ -62,7 +62,7 @@ def beginning(text: str) -> str:
 
 
 def write_sample(writer: Writer, prompt: str, *, seconds_max: float | None = None) -> Sample:
-    """Let a model go on for a moment; line breaks become spaces."""
+    """Continue a prompt within a time limit. Line breaks become spaces."""
     began_s, written = time.perf_counter(), ""
     for piece in writer.written(prompt, length=LENGTH_BYTES, seed=_SEED):
         written += piece

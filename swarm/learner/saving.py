@@ -30,7 +30,7 @@ def save_model(
     """Write a model, and return its size in bytes. Raises DataError, OSError.
 
     Args:
-      merge: write the whole model also where adapters are trained.
+      merge: merge adapters into the base model, and write all of it.
       dtype: one of `EXPORT_DTYPES`, or empty for the run's default.
     """
     if path.suffix == PARAMETERS_SUFFIX:  # sent to members, so it names no local path

@@ -1,12 +1,12 @@
-"""A model that somebody's own script trains: its parameters as one vector, and the script's thread for all that touches them.
+"""A model that a user's script trains. All access to it runs on the script's thread.
 
     script's thread                          trio thread
     optimizer.step()                         a mode's peer, as in the daemon
-      torch's step  ------ "trained" ----->    core: copy? average? go on?
+      torch's step  ------ "trained" ----->    core: copy, average or train?
       copies, averages  <----- jobs -------
     back to the script when the core wants the next batch
 
-Between two steps the model is the script's alone; nobody else reads or writes it.
+Outside `step`, only the script reads or writes the model.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Batch, Evaluation
 
 WITHOUT_END: Final = (1 << 62) - 1
-"""Steps of a run whose scripts decide when they have trained enough."""
+"""The length of a run without a fixed end."""
 _POLL_S: Final = 0.5
-"""How often a waiting script looks whether the network has ended."""
+"""How often a waiting script checks whether its node has stopped."""
 
 
 _LEAVING_POLL_S: Final = 0.05
 
 
 class NetworkEndedError(Exception):
-    """The node behind the script is gone; the text says why."""
+    """The script's node has stopped. The message gives the reason."""
 
 
 def named_parameters(optimizer: torch.optim.Optimizer) -> list[tuple[str, Tensor]]:
-    """Return what an optimizer trains, with the names it was given (`model.named_parameters()`), else with numbers."""
+    """Return an optimizer's parameters with their names, or with indices if it has no names."""
     found: list[tuple[str, Tensor]] = []
     for group in optimizer.param_groups:
         names = group.get("param_names") or [None] * len(group["params"])
@@ -74,16 +74,16 @@ def model_spec(optimizer: torch.optim.Optimizer) -> ScriptModelSpec:
 
 @dataclass(frozen=True, slots=True)
 class Company:
-    """With whom a script trains."""
+    """The peers with which a script trains."""
 
     friends: int = 0
-    """Others that take part now."""
+    """The number of other members."""
     steps_to_average: int | None = None
-    """None: there is no such step."""
+    """Local steps until the next round; None if none is scheduled."""
     shared_with: int = 0
-    """Others that were in our last average."""
+    """The number of other peers in our last average."""
     own_steps: int = 0
-    """That we have trained since."""
+    """Our local steps since that average."""
 
 
 @dataclass(slots=True)
@@ -94,11 +94,11 @@ class _Job:
 
 
 class ScriptThread:
-    """Hands work to the script's thread; stands where the daemon has a compute thread.
+    """Runs jobs on the script's thread, in place of the daemon's compute thread.
 
     Args:
-      open_model: called before the first piece of work between two steps.
-      close_model: called after the last one, before the script goes on.
+      open_model: called before the first job between two steps.
+      close_model: called after the last one, before the script continues.
     """
 
     def __init__(
@@ -112,21 +112,21 @@ class ScriptThread:
         self._is_open = False
         self._jobs: queue.SimpleQueue[_Job] = queue.SimpleQueue()
         self._waiting: _Job | None = None
-        """The core waits for the batch that the script computes now."""
+        """The job that waits for the batch that the script is computing."""
         self._ended = ""
         self.free = threading.Event()
-        """Nothing more is asked of the script: all batches are trained."""
+        """Set when training is over, so that the script no longer waits for jobs."""
         self.leaving = threading.Event()
-        """The core knows that we leave, and begins nothing: it may be told of a batch that nobody has trained."""
+        """Set once the core is draining. A pending batch may then be completed without training."""
 
     # --- trio's thread ---
 
     async def run_own(self, fn: Callable[..., Any], *args: Any) -> Any:
-        """Have the script do this when it is in `step`, and return the result."""
+        """Call `fn` on the script's thread during its next `step`, and return the result."""
         return await self._submit(lambda: fn(*args), trains=False)
 
     async def run_batch(self, fn: Callable[[], Any]) -> Any:
-        """Return the result when the script has trained its next batch."""
+        """Call `fn` once the script has trained its next batch, and return the result."""
         return await self._submit(fn, trains=True)
 
     async def _submit(self, fn: Callable[[], Any], *, trains: bool) -> Any:
@@ -136,7 +136,7 @@ class ScriptThread:
 
         def done(result: outcome.Outcome[Any]) -> None:
             results.append(result)
-            with suppress(trio.RunFinishedError):  # it has left meanwhile
+            with suppress(trio.RunFinishedError):  # the node has stopped meanwhile
                 token.run_sync_soon(arrived.set)
 
         self._jobs.put(_Job(fn, done, trains))
@@ -144,16 +144,16 @@ class ScriptThread:
         return results[0].unwrap()
 
     def end(self, reason: str) -> None:
-        """The network is gone: whoever waits is told."""
+        """Make a waiting script raise NetworkEndedError."""
         self._ended = reason
 
     # --- the script's thread ---
 
     def until_batch(self, waits: Callable[[], None] = lambda: None) -> None:
-        """Do what is asked until the core wants the next batch, if ever. Raises NetworkEndedError.
+        """Run jobs until the core wants the next batch or training ends. Raises NetworkEndedError.
 
         Args:
-          waits: called now and then while there is nothing to do.
+          waits: called periodically while there is no job.
         """
         try:
             while self._waiting is None:
@@ -168,14 +168,14 @@ class ScriptThread:
             self._close()
 
     def batch_done(self) -> None:
-        """The script has trained a batch: tell the core."""
+        """Tell the core that the script has trained a batch."""
         job, self._waiting = self._waiting, None
         if job is not None:
             with _undisturbed():
                 job.done(outcome.capture(job.fn))
 
     def serve_leaving(self) -> None:
-        """Do for a moment what is still asked while the node leaves."""
+        """Run one pending job while the node drains, waiting briefly for it."""
         if self.leaving.is_set():
             self.batch_done()
         try:
@@ -184,7 +184,7 @@ class ScriptThread:
             self._close()
 
     def _do_next(self, wait_s: float) -> bool:
-        """Do one piece of work; False when there is none."""
+        """Run one job. Return False if there is none."""
         try:
             job = self._jobs.get(timeout=wait_s) if wait_s else self._jobs.get_nowait()
         except queue.Empty:
@@ -208,9 +208,9 @@ class ScriptThread:
 
 @contextmanager
 def _undisturbed() -> Iterator[None]:
-    """Let Ctrl-C wait until the block is done: half a piece of work would leave a model that is neither old nor new."""
+    """Defer Ctrl-C until the block ends, because an interrupted job would corrupt the model."""
     if threading.current_thread() is not threading.main_thread():
-        yield  # Ctrl-C reaches the main thread alone
+        yield  # only the main thread receives Ctrl-C
         return
     pressed: list[int] = []
     before = signal.signal(signal.SIGINT, lambda number, frame: pressed.append(number))
@@ -223,7 +223,7 @@ def _undisturbed() -> Iterator[None]:
 
 
 class Flat:
-    """A script's parameters as one vector; stands where the daemon has a hosted module."""
+    """The layout of a script's parameters in a flat vector."""
 
     def __init__(self, named: Sequence[tuple[str, Tensor]]) -> None:
         pieces, start = [], 0
@@ -242,11 +242,11 @@ class Flat:
 
 
 class VectorLearner:
-    """What modes need of a learner, over a script's own optimizer and a vector with all that it trains.
+    """The `Learner` interface for a script's optimizer and a flat vector of its parameters.
 
     Args:
-      named: what is trained, in the order of the vector.
-      flat: (n,); whoever makes it sees to it that it is the model whenever a mode looks at it.
+      named: the trained tensors, in the order of the vector.
+      flat: (n,). The subclass must keep it equal to the model whenever a mode reads it.
     """
 
     def __init__(
@@ -263,16 +263,16 @@ class VectorLearner:
         self.trained = 0
         self.loss = float("nan")
         self.statistics: Collection[str] = ()
-        """Names of tensors that are running statistics, and no parameters."""
+        """The names of the tensors that are running statistics rather than parameters."""
         self.is_idle = False
-        """The script has gone on: a batch that is still wanted was never trained."""
+        """The script has left, so a pending batch was never trained."""
 
     def named_parameters(self) -> list[tuple[str, Tensor]]:
         """Return the parameters in the order of the vector, with their names."""
         return self._named
 
     def train_batch(self) -> TrainedBatch:
-        """Called when the script has done it."""
+        """Record a step that the script has taken."""
         if not self.is_idle:
             self.trained += 1
         return self._outcome()
@@ -292,11 +292,11 @@ class VectorLearner:
         raise NotImplementedError
 
     def batches(self, index: int) -> Batch:
-        """The script's data is its own."""
+        """Return an empty batch, because only the script has its data."""
         return Batch(torch.empty(0), torch.empty(0))
 
     def loss_on(self, vector: Tensor, batch: Batch) -> float:
-        """Unknown here: a fetched model is as good as ours until the script trains it."""
+        """Return 0, because only the script can compute a loss. All models then compare equal."""
         return 0.0
 
     def evaluate(self, *, writes: bool = False) -> Evaluation:
@@ -307,7 +307,7 @@ class VectorLearner:
 
     @torch.no_grad()
     def replace_parameters(self, vector: Tensor | None) -> None:
-        """Go on from these parameters with a new optimizer state."""
+        """Continue from these parameters with a new optimizer state."""
         if vector is not None:
             self.flat.copy_(vector)
         self._optimizer.state = fresh_state(self._optimizer)

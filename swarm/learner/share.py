@@ -22,13 +22,13 @@ _NUMBER_MAX: Final = (1 << 31) - 1
 
 
 def claim_of(record: DirectoryRecord) -> int | None:
-    """Return the partition that a peer says it trains on; None when it says none that could be."""
+    """Return the partition that a peer claims; None if it has no valid claim."""
     claim = number_untrusted(record.value, "partition")
     return claim if claim is not None and claim <= _NUMBER_MAX else None
 
 
 class DataShare:
-    """Of one peer, once the data is open."""
+    """One peer's claim to a partition of the open data."""
 
     def __init__(self, me: PeerID, presence: Presence, task: Task) -> None:
         self._me = me
@@ -37,7 +37,7 @@ class DataShare:
         self.partition: int | None = None
 
     def claim(self, claims: Mapping[PeerID, int], learner: Learner | None) -> None:
-        """Claim a partition, or another one when a peer with a better right has claimed ours; `learner` goes on with it."""
+        """Claim a partition, or move `learner` to another if a peer with priority has claimed ours."""
         chosen = choose_partition(self._me, claims, self._task.partitions, held=self.partition)
         if chosen != self.partition:
             log.info("partition: %d of %d", chosen, self._task.partitions)
@@ -47,6 +47,6 @@ class DataShare:
         self._presence.announce(bytes(msgpack.packb({"partition": chosen})))
 
     def batches(self) -> Batches:
-        """Return the batches of what is claimed, in an order of our own."""
+        """Return the batches of the claimed partition, in an order specific to this peer."""
         assert self.partition is not None
         return self._task.batches(self.partition, salt=bytes(self._me))

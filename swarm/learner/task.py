@@ -59,7 +59,7 @@ log = logging.getLogger(__name__)
 _EVALUATED_AT_ONCE: Final = 1024
 _COUNTER: Final = struct.Struct("<QQ")
 _LOGITS_MAX: Final = 1 << 25
-"""Logits that a model with a large vocabulary returns at once; with their gradients they take 16 bytes each."""
+"""Logits computed at once for a large vocabulary. With their gradients, each takes 16 bytes."""
 
 Splitter: TypeAlias = Callable[[Batch], Iterator[Batch]]
 """Divides a batch into microbatches."""
@@ -67,13 +67,13 @@ Splitter: TypeAlias = Callable[[Batch], Iterator[Batch]]
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """Over the held-out samples."""
+    """The result on the validation data."""
 
     loss: float
     accuracy: float | None
     """Percent; None where the model does not classify."""
     sample: Sample | None = None
-    """What a model of text has written; None where it has not."""
+    """A text sample, if one was generated."""
 
     @property
     def problem(self) -> str:
@@ -83,7 +83,7 @@ class Evaluation:
 
 
 class Batches(Protocol):
-    """What one peer trains on. Batch i is a pure function of the run and i, so there is no position but i to keep."""
+    """One peer's batches. Batch i is a pure function of i, so i is the only position to save."""
 
     def __call__(self, index: int) -> Batch: ...
 
@@ -93,12 +93,12 @@ class Task(Protocol):
 
     @property
     def partitions(self) -> int:
-        """In how many parts the data is cut; peers share them out."""
+        """The number of data partitions, which peers divide among themselves."""
         ...
 
     @property
     def at_once(self) -> int | None:
-        """Samples whose gradient is computed together, so that a batch fits in memory; None: all of a batch."""
+        """The largest microbatch, in samples; None means the whole batch."""
         ...
 
     def build(self, seed: int) -> nn.Module:
@@ -106,7 +106,7 @@ class Task(Protocol):
         ...
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
-        """Return the batches of one partition; peers that share one draw in another order for another salt."""
+        """Return the batches of one partition. `salt` gives each peer that shares it its own order."""
         ...
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
@@ -123,10 +123,10 @@ class Task(Protocol):
 
 
 def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> Task:
-    """Read the run's data, from `path` where the volunteer keeps it elsewhere. Raises DataError.
+    """Read the run's data, from `path` if that is given. Raises DataError.
 
     Args:
-      kept_in: a folder for what need not be made again at the next start.
+      kept_in: a directory for caches that outlive a restart.
     """
     data = run.data
     if isinstance(data, TextSpec | OwnDataSpec):
@@ -176,7 +176,7 @@ class ClassificationTask:
 
     @property
     def split(self) -> Split:
-        """All samples, for those who compare with training on everything."""
+        """The whole dataset, for comparisons with centralized training."""
         return self._split
 
     def build(self, seed: int) -> nn.Module:
@@ -221,14 +221,14 @@ class ClassificationTask:
 
 
 class ShuffledBatches:
-    """Every sample once per pass, in another order each time."""
+    """Batches of shuffled passes over the samples."""
 
     def __init__(self, samples: Samples, size: int, *, seed: str) -> None:
         self._samples = samples
         self._size = size
         self._seed = seed
         self._orders: dict[int, list[int]] = {}
-        """Of the passes that the last batch touched."""
+        """The sample orders of the most recent passes."""
 
     def __call__(self, index: int) -> Batch:
         count = len(self._samples)
@@ -249,9 +249,9 @@ class ShuffledBatches:
 
 
 class TextTask:
-    """Text as bytes, or as tokens. It is not cut in partitions: each peer draws its own sequences from all of it.
+    """Text as bytes or tokens. It has one partition: each peer samples from all of it.
 
-    Without the text it can only build the model.
+    Without the text, it can only build the model.
     """
 
     partitions = 1
