@@ -1,7 +1,7 @@
-"""Calls of remote experts, beside hivemind's Server and RemoteExpert: `python -m benchmarks.expert_rpc --json`.
+"""Compare calls to remote experts with hivemind's Server and RemoteExpert.
 
-A server and two clients, each a process with a p2pd of its own, on both sides; all are up, one side works at a time, and they
-take turns. Calls come from threads that wait for their answer. Medians of the repetitions; exit 1 when a bound is broken.
+Each implementation has a server and two clients, all processes with their own p2pd, and they run in
+turn. Threads make blocking calls. Reports medians, and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class Measured:
 
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on stdout at the end.")
-@click.option("--repetitions", default=5, show_default=True, help="Turns of each side.")
-@click.option("--threads", default=1, show_default=True, help="Of torch, in each process.")
+@click.option("--repetitions", default=5, show_default=True, help="Repetitions per side.")
+@click.option("--threads", default=1, show_default=True, help="torch threads per process.")
 def main(as_json: bool, repetitions: int, threads: int) -> None:
     with ExitStack() as stack:
         server, ours = _start_ours(stack, threads)

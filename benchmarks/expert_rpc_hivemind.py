@@ -1,4 +1,4 @@
-"""The other side of benchmarks.expert_rpc: hivemind's Server, or its RemoteExpert. Shares no code with ours but the modules."""
+"""hivemind's server or client for `benchmarks.expert_rpc`. It shares only the workload."""
 
 from __future__ import annotations
 

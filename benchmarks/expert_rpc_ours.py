@@ -1,4 +1,4 @@
-"""One side of benchmarks.expert_rpc: our expert server, or a client of it, on a p2pd of its own."""
+"""Murmura's server or client for `benchmarks.expert_rpc`, with its own p2pd."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What both sides of benchmarks.expert_rpc do: the experts, the rows, and the timing of calls. Knows neither library."""
+"""The experts, inputs and timing of `benchmarks.expert_rpc`. Imports neither library."""
 
 from __future__ import annotations
 

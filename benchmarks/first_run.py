@@ -1,8 +1,8 @@
-"""From nothing to the first step of one's own run: `python -m benchmarks.first_run --json`.
+"""Measure the time from an empty environment to the first training step.
 
-Installs murmura into a fresh environment outside any checkout, where no compiler works, trains on a text of its own, asks the
-node for its status in each way, exports the model and lets the node leave. What pip has downloaded before is used again, and
-pip's own settings hold: with them, torch of constraints.txt may be a CPU build. Exit 1 when something fails or a bound is broken.
+Installs Murmura outside any checkout and without a compiler, trains on a text, queries the status
+in each format, exports the model and stops the node. pip's cache and settings apply, so torch may
+be a CPU build. Exits with 1 if a step fails or a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ microbatches = 2
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option(
-    "--source", default="", help="What pip installs: a wheel, say (default: this commit)."
+    "--source", default="", help="What to install, such as a wheel (default: this commit)."
 )
 @click.option("--python", default=sys.executable, help="The interpreter (default: this one).")
-@click.option("--any-speed", is_flag=True, help="Check that all works, and no bound in seconds.")
+@click.option("--any-speed", is_flag=True, help="Check the results, but no time limits.")
 def main(*, as_json: bool, source: str, python: str, any_speed: bool) -> None:
     """Measure, print, and exit 1 when something fails or a bound is broken."""
     # A short path: a unix socket's has at most 107 bytes.

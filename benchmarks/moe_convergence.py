@@ -1,13 +1,14 @@
-"""`python -m benchmarks.moe_convergence --json`: what latency and failures cost a mixture of remote experts and a dense network.
+"""Measure what latency and failures cost a mixture of remote experts and a dense network.
 
-The emulation of Learning@home (arXiv:2002.04013, section 4.2) with the product's own layer, gate and experts, in virtual time:
-many asynchronous trainers; every call takes an exponential time; a choice of an expert fails with some probability. The dense
-network has as many parameters as the experts that compute one row, the same trainers, latencies and samples, and its gradients
-are as late; its failures are samples that are missing in a gradient. Tested without latency and failures.
+Repeats the emulation of Learning@home (arXiv:2002.04013, section 4.2) in virtual time, with the
+production layer, gate and experts. Trainers are asynchronous, latency is exponentially distributed,
+and calls to experts fail at random. The dense network has as many parameters as the experts that
+compute one row, and the same trainers, latencies, samples and staleness; a failure removes a sample
+from its gradient. Evaluation has no latency or failures.
 
-`accuracy_lost_points` is the accuracy at 0 ms minus that at 1000 ms with 10 % failures, each at its own swept rate. Its
-difference between the models is paired over test images and seeds. Prints one JSON object on stdout, everything else on stderr.
-Exits with 1 when the difference is not known well enough.
+`accuracy_lost_points` is the accuracy at 0 ms minus that at 1000 ms with 10 % failures, each at its
+best learning rate. Its difference between the models is paired over test images and seeds. Prints
+JSON on stdout, and exits with 1 if that difference is too uncertain.
 """
 
 from __future__ import annotations
@@ -37,11 +38,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m benchmarks.moe_convergence", description=__doc__
     )
-    parser.add_argument("--json", action="store_true", help="no table of the rows on stderr")
-    parser.add_argument("--data", metavar="FILE.npz", help="other images than the digits")
-    parser.add_argument("--seeds", type=int, default=6, help="for what the bound is on")
-    parser.add_argument("--seeds-of-others", type=int, default=3, help="for other conditions")
-    parser.add_argument("--plots", type=Path, metavar="DIR", help="where to draw an svg file")
+    parser.add_argument("--json", action="store_true", help="print only JSON, without a table")
+    parser.add_argument("--data", metavar="FILE.npz", help="images to use instead of the digits")
+    parser.add_argument("--seeds", type=int, default=6, help="seeds for the two bounded conditions")
+    parser.add_argument("--seeds-of-others", type=int, default=3, help="seeds for the others")
+    parser.add_argument("--plots", type=Path, metavar="DIR", help="write an SVG plot here")
     options = parser.parse_args()
     started = time.monotonic()
     with ProcessPoolExecutor(len(os.sched_getaffinity(0))) as pool:

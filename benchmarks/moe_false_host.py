@@ -1,6 +1,7 @@
-"""What becomes of a host whose experts answer wrongly: `python -m benchmarks.moe_false_host --json`. Three minutes.
+"""Check that a host whose experts return wrong outputs is detected. Takes three minutes.
 
-Five daemons train a model with 32 experts; one gives others the opposite of what its experts say. Exit 1 unless it is found, and it alone.
+Five daemons train a model with 32 experts, and one of them negates its experts' outputs. Exits with
+1 unless that host, and no other, is detected.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _LOOK_S: Final = 1.0
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
     """Measure, print, and exit 1 when nobody, or somebody else, is found."""
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:

@@ -1,9 +1,10 @@
-"""A layer of remote experts, beside hivemind's RemoteMixtureOfExperts: `python -m benchmarks.moe_layer --json`.
+"""Compare a layer of remote experts with hivemind's RemoteMixtureOfExperts.
 
-64 experts (128 -> 512 -> 128) on four nodes, each a process with its own transport and directory; one client with a layer that
-asks 4 of them for each row. A step is forward, backward and a step of the gate, over a batch of 64. Both sides find their
-experts in their own DHT. Both sides are up, one works at a time, and they take turns. Then one node of each is stopped (SIGSTOP),
-and steps are counted from that moment on, the time to notice included. Exit 1 when a bound is broken.
+Four processes, each with its own transport and DHT node, host 64 experts (128 -> 512 -> 128). One
+client sends each row to 4 of them. A step is a forward pass, a backward pass and an update of the
+gate, on a batch of 64. The two implementations have separate DHTs and run in turn. Then one host of
+each is stopped with SIGSTOP, and steps are counted from that moment, including the time to detect
+it. Exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -46,9 +47,9 @@ class Side:
 
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on stdout at the end.")
-@click.option("--repetitions", default=5, show_default=True, help="Turns of each side.")
-@click.option("--seconds", default=8.0, show_default=True, help="Of one turn.")
-@click.option("--silent-seconds", default=30.0, show_default=True, help="With one node silent.")
+@click.option("--repetitions", default=5, show_default=True, help="Repetitions per side.")
+@click.option("--seconds", default=8.0, show_default=True, help="Length of one repetition.")
+@click.option("--silent-seconds", default=30.0, show_default=True, help="Length of the phase with one host stopped.")
 def main(as_json: bool, repetitions: int, seconds: float, silent_seconds: float) -> None:
     with ExitStack() as stack:
         sides = [

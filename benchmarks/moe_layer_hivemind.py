@@ -1,4 +1,4 @@
-"""One process of the other side of benchmarks.moe_layer: hivemind's Server, or its RemoteMixtureOfExperts."""
+"""hivemind's server or client for `benchmarks.moe_layer`."""
 
 from __future__ import annotations
 

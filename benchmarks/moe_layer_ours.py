@@ -1,4 +1,4 @@
-"""One process of our side of benchmarks.moe_layer: a script with a server, or with a layer."""
+"""Murmura's server or client for `benchmarks.moe_layer`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What both sides of benchmarks.moe_layer do: the experts, the batches, and the timing of steps. Knows neither library."""
+"""The experts, batches and timing of `benchmarks.moe_layer`. Imports neither library."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What a node costs and how quickly it answers: `python -m benchmarks.node --json`.
+"""Measure a node's resource use and response times. Takes about four minutes.
 
-Starts nodes the way a volunteer does: one alone, six at once; then looks at an idle one of the six for a minute, asks
-it, asks it as a stranger, and at last lets one node train flat out. About four minutes. Exit 1 when a bound is broken.
+Starts one node, then six at once. Watches an idle one for a minute, queries it locally and as a
+non-member, and finally lets one node train at full speed. Exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ evaluate_every = 0
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
     result: dict[str, Any] = {}

@@ -1,9 +1,8 @@
-"""How fast our streams and calls are, beside hivemind's own client: `python -m benchmarks.transport --json`.
+"""Compare the speed of streams and calls with hivemind's client.
 
-Two p2pd, each with a process of ours and a process of hivemind's on it, four Python processes in all; one of them
-works at a time. 128 MB go from one side to the other over one stream and over eight, ours and hivemind's in turn; the
-receiver has them in memory before it answers. Then small calls, and opening streams. Medians; exit 1 when a bound is
-broken.
+Two p2pd instances each serve one Murmura and one hivemind process, which run in turn. They transfer
+128 MB over one stream and over eight, and the receiver answers once all of it is in memory. Small
+calls and opening streams are also timed. Reports medians, and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -109,7 +108,7 @@ class Bench:
     show_default=True,
     help="Transfers of each kind; medians are reported.",
 )
-@click.option("--full", is_flag=True, help="Also small calls one and sixteen at a time.")
+@click.option("--full", is_flag=True, help="Also time small calls, 1 and 16 at a time.")
 def main(as_json: bool, repetitions: int, full: bool) -> None:
     with ExitStack() as stack:
         bench = _start(stack)

@@ -1,7 +1,7 @@
-"""The other side of benchmarks.transport: hivemind's own client on a p2pd that runs already. Shares no code with ours.
+"""hivemind's client for `benchmarks.transport`, on a running p2pd. It shares no code with Murmura.
 
-What is sent is the same: 8 bytes of length, the data, one byte back when all of it is in memory; on streams that stay
-open. hivemind's own `send_raw_data` and `receive_raw_data` do the work, with the chunk size that is fastest for them.
+Both sides send 8 bytes of length and the data on streams that stay open, and get one byte back.
+This one uses `send_raw_data` and `receive_raw_data`, with their fastest chunk size.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Worker processes of a benchmark: one JSON line in, one JSON line out, so that each side is a process of its own."""
+"""Worker processes that read and write one JSON object per line, to isolate the compared sides."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""A model of one's own with friends: what it learns, and what it costs."""
+"""The loss and step overhead of `murmura.attach`."""

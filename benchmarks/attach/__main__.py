@@ -1,8 +1,8 @@
-"""`python -m benchmarks.attach --json`: a Llama of 1.1 M parameters that two and four processes train together by `murmura.attach`.
+"""Train a Llama of 1.1M parameters on two and four processes with `murmura.attach`.
 
-Beside it one process does as many steps on the batches of all together, at the best of some rates, which the others take over.
-Then the time of a step, attached and not. Prints one JSON object on stdout, everything else on stderr. Exits with 1 when a bound
-is broken.
+The baseline is one process with the same steps and the peers' combined batch, at the best of
+several learning rates. Step time is also measured with and without `attach`. Prints JSON on stdout,
+and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def main() -> int:
     """Measure, print, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.attach", description=__doc__)
     parser.add_argument(
-        "--json", action="store_true", help="print one JSON object (it always does)"
+        "--json", action="store_true", help="print JSON (the default)"
     )
     parser.add_argument("--steps", type=int, default=STEPS)
     parser.add_argument("--all", action="store_true", help="also with 10 and 50 local steps")

@@ -1,1 +1,1 @@
-"""Group averaging beside hivemind's DecentralizedAverager."""
+"""Group averaging, compared with hivemind's DecentralizedAverager."""

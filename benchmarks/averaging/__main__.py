@@ -1,8 +1,8 @@
-"""Group averaging beside hivemind's DecentralizedAverager: `python -m benchmarks.averaging --json`.
+"""Compare group averaging with hivemind's DecentralizedAverager.
 
-Peers are processes of their own, each with a p2pd, on both sides; one side is up at a time, and they take turns. A round is
-what the slowest peer took from wanting it to having its mean, finding the group included. Medians of the rounds after two
-to warm up; exit 1 when a bound is broken.
+Each peer is a process with its own p2pd, and the two implementations run in turn. A round's time is
+that of its slowest peer, including matchmaking. Reports medians after two warm-up rounds, and exits
+with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ mean that was not exchanged is off by 3 and more."""
 
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on stdout at the end.")
-@click.option("--rounds", default=10, show_default=True, help="Measured, of each side and case.")
-@click.option("--case", "only", multiple=True, help="Only these, such as 4x40.")
+@click.option("--rounds", default=10, show_default=True, help="Timed rounds per side and case.")
+@click.option("--case", "only", multiple=True, help="Run only this case, such as 4x40.")
 @click.option("--kills", default=10, show_default=True, help="Rounds in which a peer is killed.")
-@click.option("--mixing/--no-mixing", default=True, help="16 peers in groups of 4.")
+@click.option("--mixing/--no-mixing", default=True, help="Also run 16 peers in groups of 4.")
 @click.option("--float32/--no-float32", default=True, show_default=True)
 @click.option("--eight-bit/--no-eight-bit", default=True, show_default=True)
 def main(

@@ -1,4 +1,4 @@
-"""What is averaged, and the vectors of each peer: both sides make the same from a seed."""
+"""The benchmark's cases and each peer's vectors, which both sides generate from a seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One peer of ours for benchmarks.averaging: an Averager on a p2pd of its own."""
+"""A Murmura peer for `benchmarks.averaging`: an Averager with its own p2pd."""
 
 from __future__ import annotations
 

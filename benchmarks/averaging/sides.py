@@ -1,4 +1,4 @@
-"""The peers of one side: worker processes that are asked all at once."""
+"""The peers of one implementation, as worker processes that run each command concurrently."""
 
 from __future__ import annotations
 

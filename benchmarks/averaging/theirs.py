@@ -1,4 +1,4 @@
-"""The other side of benchmarks.averaging: hivemind's DecentralizedAverager. Shares no code with ours but the vectors."""
+"""A hivemind peer for `benchmarks.averaging`. It shares only the vectors with Murmura's side."""
 
 from __future__ import annotations
 

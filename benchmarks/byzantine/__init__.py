@@ -1,1 +1,1 @@
-"""What peers that lie about their outer gradients do to a run, by how it averages."""
+"""The effect of false outer gradients under each aggregation rule."""

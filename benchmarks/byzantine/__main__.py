@@ -1,9 +1,9 @@
-"""`python -m benchmarks.byzantine --json`: sixteen peers learn handwritten digits, seven of them lie about what they have learned.
+"""Train on handwritten digits with sixteen peers, seven of which are Byzantine.
 
-All peers run in one process, with the product's learner, outer optimizer, means and cores. Six attacks, each under a plain mean, a
-clipped one and verified rounds, beside the same run in which nobody lies; late starts and lies about the protocol itself in
-verified rounds. Before that, what a verified round takes over a plain one. Prints one JSON object on stdout, everything else on stderr. Exits with 1
-when a bound is broken.
+All peers run in one process, with the production learner, outer optimizer, aggregation and cores.
+Six attacks are each run against a plain mean, a clipped mean and verified rounds, and compared with
+an honest run. Verified rounds also face late attacks and attacks on the protocol, and their
+overhead is measured. Prints JSON on stdout, and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ LATE: Final = ("sign_flip", "little_is_enough")
 def main() -> int:
     """Run what the arguments ask for."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.byzantine", description=__doc__)
-    parser.add_argument("--json", action="store_true", help="the figures only, no table")
+    parser.add_argument("--json", action="store_true", help="print only JSON, without a table")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
-    parser.add_argument("--attack", choices=ATTACKS, help="this one only")
+    parser.add_argument("--attack", choices=ATTACKS, help="run only this attack")
     defaults.add_arguments(parser)
     options = parser.parse_args()
     if options.defaults:

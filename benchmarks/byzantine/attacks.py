@@ -1,6 +1,6 @@
-"""What dishonest peers hand in instead of their outer gradients. They act together, and know what the honest ones hand in.
+"""What Byzantine peers submit as outer gradients. They collude, and see the honest ones first.
 
-An outer gradient is `outer - own parameters`: averaged and subtracted, it moves the model to where the peers have come.
+An outer gradient is the outer minus the local parameters, so the outer step subtracts the mean.
 """
 
 from __future__ import annotations

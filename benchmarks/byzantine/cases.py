@@ -1,4 +1,4 @@
-"""One run each: sixteen peers, of which seven may lie from early on, averaged by one rule."""
+"""One run of sixteen peers under one aggregation rule. Seven of them may attack."""
 
 from __future__ import annotations
 

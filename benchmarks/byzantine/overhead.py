@@ -1,4 +1,4 @@
-"""What a verified round takes, over a plain one: eight peers with a transport of their own each, five million numbers."""
+"""The time of a verified round over a plain one: eight peers with real transports, 5M parameters."""
 
 from __future__ import annotations
 

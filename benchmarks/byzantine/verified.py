@@ -1,6 +1,6 @@
-"""The same peers in verified rounds: the product's cores decide who recomputes whose work and who is judged, over a network in memory.
+"""Verified rounds on an in-memory network. The production cores choose validators and verdicts.
 
-Liars cover each other: who checks a friend finds nothing. Whoever is proven to have lied is in no round any more.
+Attackers never accuse each other. A convicted peer is excluded from all later rounds.
 """
 
 from __future__ import annotations

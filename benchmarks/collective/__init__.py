@@ -1,1 +1,1 @@
-"""What averaging outer gradients costs in loss and saves in bytes, against averaging every gradient."""
+"""The loss and bandwidth of DiLoCo, compared with data-parallel training."""

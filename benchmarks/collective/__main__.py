@@ -1,9 +1,9 @@
-"""`python -m benchmarks.collective --json`: a byte-level language model trained by averaging every gradient, by DiLoCo and by Streaming DiLoCo.
+"""Compare data-parallel training, DiLoCo and Streaming DiLoCo on a byte-level language model.
 
-Peers run in one process, with the product's schedule, outer optimizer and four-bit codec; every way gets the same tokens, steps
-and learning rates, and data parallel the best of three rates. Bytes are those of tensors as they are sent by a butterfly; the
-demo of the mode counts every byte on real connections. Prints one JSON object on stdout, everything else on stderr.
-Exits with 1 when a bound is broken.
+Peers run in one process, with the production schedule, outer optimizer and 4-bit codec. All methods
+get the same tokens, steps and learning rates; data-parallel training gets the best of three rates.
+Traffic is the tensor payload of a butterfly all-reduce, whereas `murmura demo --mode collective`
+counts every byte. Prints JSON on stdout, and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from murmura.node.host.limits import processor
 def main() -> int:
     """Run what the arguments ask for."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.collective", description=__doc__)
-    parser.add_argument("--json", action="store_true", help="the figures only, no table")
-    parser.add_argument("--data", default="{stdlib}/*.py", help="text: a file, a folder or a glob")
+    parser.add_argument("--json", action="store_true", help="print only JSON, without a table")
+    parser.add_argument("--data", default="{stdlib}/*.py", help="a text file, directory or glob")
     parser.add_argument("--seeds", type=int, default=2)
     parser.add_argument("--steps", type=int, default=STEPS)
-    parser.add_argument("--plots", type=Path, metavar="DIR", help="where to draw an svg file")
+    parser.add_argument("--plots", type=Path, metavar="DIR", help="write an SVG plot here")
     options = parser.parse_args()
     started = time.monotonic()
     runs = _run_all(jobs(options.data, seeds=options.seeds, steps=options.steps))

@@ -1,4 +1,4 @@
-"""One run each: data parallel, DiLoCo, streaming; the same tokens, steps and schedule for all."""
+"""One run of each method, with the same tokens, steps and schedule."""
 
 from __future__ import annotations
 

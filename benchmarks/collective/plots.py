@@ -1,4 +1,4 @@
-"""Held-out loss over the bytes that each way of averaging has sent, and over steps."""
+"""Plots each method's validation loss over bytes sent and over steps."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Peers of a collective run in one process, step by step: the product's learner, schedule, outer optimizer and codec.
+"""Collective peers in one process, with the production learner, schedule, outer step and codec.
 
-What the network would do is done here at once: groups are complete, and a mean comes after exactly `overlap_steps`.
+There is no network: groups are complete, and a mean arrives after exactly `overlap_steps`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""From runs to figures and their bounds."""
+"""Summarizes the runs and checks the bounds."""
 
 from __future__ import annotations
 

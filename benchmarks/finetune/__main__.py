@@ -30,7 +30,7 @@ AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.1}
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option(
     "--data",
     type=click.Path(path_type=Path),

@@ -1,1 +1,1 @@
-"""Generation through pipeline stages, beside `transformers.generate`."""
+"""Generation through pipeline stages, compared with `transformers.generate`."""

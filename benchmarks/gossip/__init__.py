@@ -1,1 +1,1 @@
-"""How fast peers of a gossip run learn, against federated averaging and plain gossip: fifty peers in virtual time."""
+"""The convergence of gossip runs, compared with federated averaging and uncorrected gossip."""

@@ -1,6 +1,6 @@
-"""`python -m benchmarks.gossip --json`: fifty peers in virtual time, on every core there is.
+"""Compare gossip with federated averaging and uncorrected gossip, on fifty peers in virtual time.
 
-Prints one JSON object on stdout, everything else on stderr. Exits with 1 when a bound is broken.
+Uses all cores. Prints JSON on stdout, and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ def main() -> int:
     """Run what the arguments ask for."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.gossip", description=__doc__)
     parser.add_argument(
-        "--json", action="store_true", help="the figures only, not drawn as a table"
+        "--json", action="store_true", help="print only JSON, without a table"
     )
-    parser.add_argument("--liars", action="store_true", help="ten of the fifty peers lie")
+    parser.add_argument("--liars", action="store_true", help="make ten of the peers Byzantine")
     parser.add_argument(
-        "--daemons", action="store_true", help="eight real daemons against simulated ones"
+        "--daemons", action="store_true", help="compare eight real daemons with the simulation"
     )
     parser.add_argument("--depth", type=int, action="append", help="layers; may be repeated (3, 5)")
-    parser.add_argument("--data", metavar="FILE.npz", help="other images than the digits")
+    parser.add_argument("--data", metavar="FILE.npz", help="images to use instead of the digits")
     parser.add_argument("--seeds", type=int, default=3)
-    parser.add_argument("--plots", type=Path, metavar="DIR", help="where to draw svg files")
+    parser.add_argument("--plots", type=Path, metavar="DIR", help="write SVG plots here")
     options = parser.parse_args()
     started = time.monotonic()
     if options.daemons:

@@ -1,4 +1,4 @@
-"""One run each: federated averaging, ours, plain gossip; and what is asked of their curves."""
+"""One run of federated averaging, corrected gossip or plain gossip, and its learning curve."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Do eight real daemons learn as the simulated ones do? The demo's swarm against twenty seeds of the same in virtual time."""
+"""Checks that the demo's eight real daemons learn like twenty seeds of the simulation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What dishonest peers send, and where they sit: at most three of any honest peer's neighbours lie."""
+"""The attacks and placement of Byzantine peers: at most three neighbours of any honest peer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Accuracy over rounds, and what becomes of each layer's variance."""
+"""Plots accuracy and each layer's variance over rounds."""
 
 from __future__ import annotations
 

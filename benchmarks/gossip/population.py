@@ -1,5 +1,7 @@
-"""Many small models in one tensor, trained and tested many at a time. The arithmetic is that of `swarm.models.mlp` and
-of SGD with momentum, which tests/benchmarks/test_gossip.py checks against torch's."""
+"""Many small models in one tensor, trained and tested in batches.
+
+The arithmetic matches `swarm.models.mlp` and torch's SGD; see tests/benchmarks/test_gossip.py.
+"""
 
 from __future__ import annotations
 

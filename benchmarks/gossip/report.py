@@ -1,4 +1,4 @@
-"""From curves to figures and their bounds."""
+"""Summarizes the learning curves and checks the bounds."""
 
 from __future__ import annotations
 

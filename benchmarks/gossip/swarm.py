@@ -1,7 +1,7 @@
-"""Fifty product cores in virtual time: a heap of events, and the product's arithmetic for what the cores want done.
+"""A discrete-event simulation of fifty production cores, with the production arithmetic.
 
-Time is counted in ticks, of which a batch takes 8 to 12, as in the authors' simulator; a push takes 1 or 2, its answer 1.
-What peers train at the same tick is computed together; what they average and push, one by one.
+As in the authors' simulator, a batch takes 8 to 12 ticks. A push takes 1 or 2, and its answer 1.
+Training steps at the same tick are batched; averages and pushes are computed one by one.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Convergence of a mixture of remote experts beside a dense network, in virtual time. See `benchmarks.moe_convergence`.
+"""Remote experts and a dense network in virtual time, for `benchmarks.moe_convergence`.
 
-clock     trainers as threads of which one runs, and what comes later
-network   experts behind a slow network that exists in virtual time only
-trainers  one run: many asynchronous trainers of one model
-cases     which runs there are, and their sizes
-report    from runs to figures
-plots     curves
+clock     virtual time for trainer threads
+network   experts behind a simulated slow network
+trainers  one run of many asynchronous trainers
+cases     the runs and their sizes
+report    summaries and bounds
+plots     learning curves
 """

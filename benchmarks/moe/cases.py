@@ -1,4 +1,4 @@
-"""Which runs there are: models, conditions, rates and seeds."""
+"""The models, network conditions, learning rates and seeds of the runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Virtual time for trainers that are threads: one baton, handed to whoever wakes first. A seed gives one result."""
+"""Deterministic virtual time for trainer threads. Only the one that wakes first runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Experts behind a network that is slow and loses calls in virtual time: what `moe.layer` asks instead of real hosts."""
+"""A slow and lossy network in virtual time, which replaces real hosts for `moe.layer`."""
 
 from __future__ import annotations
 

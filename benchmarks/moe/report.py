@@ -1,4 +1,4 @@
-"""From runs to figures: what latency and failures cost each model, how well that is known, and the bound."""
+"""Summarizes what latency and failures cost each model, with its uncertainty and bound."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""One run: many asynchronous trainers of one model in virtual time, a mixture of remote experts or a dense network.
+"""One run of many asynchronous trainers in virtual time, with remote experts or a dense network.
 
-A trainer copies the shared parameters, computes a batch, and changes the shared ones when its gradient has come through the
-network, whatever others have done meanwhile. All trainers compute on one machine in turns, as in the paper's emulator, so
-batches begin at a fixed pace, and gradients are the staler the longer they are on the way.
+A trainer copies the shared parameters, computes a batch, and applies its gradient after the network
+delay, regardless of other updates. As in the paper's emulator, trainers take turns on one machine.
+Batches therefore start at a fixed rate, and staleness grows with latency.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What it costs a node to be looked at."""
+"""The overhead of monitoring a node."""

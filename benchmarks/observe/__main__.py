@@ -1,12 +1,11 @@
-"""What it costs a node to be looked at: `python -m benchmarks.observe --json`. About eight minutes.
+"""Measure the overhead of monitoring a node. Takes about eight minutes.
 
-- One node is a whole run and trains flat out, with its port open; windows in which somebody looks (a scrape a second and
-  two open pages) alternate with windows in which nobody does. Their microbatches say what is kept, the median of ten pairs.
-- Two nodes idle, one with a port and one without: memory; and the processor time that looking adds, in seconds a second.
-  On a node that trains it would be lost in the noise of training.
-- The page in a browser, `murmura status`, and what is in deploy/.
+- Throughput: one node trains at full speed, while periods with monitoring (one scrape per second
+  and two open pages) alternate with periods without. The result is the median of ten pairs.
+- Memory and CPU time: two idle nodes, with and without HTTP. Training would drown the difference.
+- The status page in a browser, `murmura status`, and the files in deploy/.
 
-Exit 1 when a bound is broken, or could not be measured.
+Exits with 1 if a bound is exceeded or could not be measured.
 """
 
 from __future__ import annotations
@@ -66,7 +65,7 @@ evaluate_every = 0
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
     # A short path: a unix socket's has at most 107 bytes.

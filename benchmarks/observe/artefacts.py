@@ -1,4 +1,4 @@
-"""What can be said of deploy/ without running it: how exposed the unit is, whether Kubernetes would take the manifests."""
+"""Static checks of deploy/: the systemd unit's exposure, and the validity of the manifests."""
 
 from __future__ import annotations
 

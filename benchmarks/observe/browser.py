@@ -1,4 +1,4 @@
-"""How soon a person sees the page: headless Chromium, driven by playwright."""
+"""The status page's load time in headless Chromium, driven by playwright."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Those who look at a node: a scrape a second and two open pages, over plain HTTP, as page.js and Prometheus do it."""
+"""The monitoring load: one scrape per second and two open pages, as Prometheus and page.js send it."""
 
 from __future__ import annotations
 

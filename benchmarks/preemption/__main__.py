@@ -1,8 +1,8 @@
-"""What leaving and coming back costs: `python -m benchmarks.preemption --json`.
+"""Measure the cost of preemption and resuming. Takes up to fifteen minutes on two cores.
 
-Real daemons on this machine, a pipeline of three stages with two replicas each: nodes are asked to leave and killed at
-random moments, all of them lose power at once, at last fewer start again, or another split of stages; then what writing
-checkpoints costs. Within fifteen minutes on two cores. Exit 1 when a bound is broken.
+Real daemons form a pipeline of three stages with two replicas each. Nodes are drained or killed at
+random times, and all are killed at once. The run then resumes with fewer nodes, or with a different
+number of stages. The overhead of checkpoints is measured last. Exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ PARTS: Final[dict[str, Callable[[Path, random.Random, Callable[[str], None]], di
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
-@click.option("--only", type=click.Choice(list(PARTS)), help="One part; its bounds alone count.")
-@click.option("--seed", type=int, default=1, show_default=True, help="Of the moments.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
+@click.option("--only", type=click.Choice(list(PARTS)), help="Run and check only this part.")
+@click.option("--seed", type=int, default=1, show_default=True, help="Seed for the times of the kills.")
 def main(*, as_json: bool, only: str | None, seed: int) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
     began_s = time.monotonic()

@@ -1,4 +1,4 @@
-"""A pipeline of real daemons that come and go, each at the address it always has."""
+"""A pipeline of real daemons that stop and restart at fixed addresses."""
 
 from __future__ import annotations
 

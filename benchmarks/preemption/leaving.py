@@ -1,4 +1,4 @@
-"""One node goes and comes back while the others train: by SIGTERM, by SIGKILL."""
+"""One node gets SIGTERM or SIGKILL and returns, while the others train."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Models as files: out of a swarm that runs, out of the checkpoints of its nodes, and how far two of them are apart."""
+"""Exports models from a live run or from checkpoints, and compares them."""
 
 from __future__ import annotations
 

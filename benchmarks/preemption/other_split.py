@@ -1,4 +1,4 @@
-"""A run of three stages goes on as a run of two, on the same disks: the parameters at the step resumed are the same."""
+"""A run of three stages resumes as one of two, with the same parameters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All nodes lose power at once, again and again, and the run goes on from their disks; at last with fewer nodes."""
+"""All nodes are killed repeatedly and resume from disk, the last time with fewer nodes."""
 
 from __future__ import annotations
 

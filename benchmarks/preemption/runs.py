@@ -1,4 +1,4 @@
-"""The runs that the benchmark trains, over a text that is there on every machine: the standard library's."""
+"""The benchmark's runs, which train on the sources of the standard library."""
 
 from __future__ import annotations
 

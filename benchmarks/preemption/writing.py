@@ -1,4 +1,4 @@
-"""What writing checkpoints costs a node that trains as fast as it can."""
+"""The overhead of checkpoints on a node that trains at full speed."""
 
 from __future__ import annotations
 

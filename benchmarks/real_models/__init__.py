@@ -1,1 +1,1 @@
-"""Models that people know, trained by real daemons: `python -m benchmarks.real_models --json`."""
+"""Published models, trained by real daemons."""

@@ -1,10 +1,10 @@
-"""A model that people know, trained by real daemons beside one process: `python -m benchmarks.real_models --json`. At most 15 minutes on two cores.
+"""Compare real daemons with one process on a published model. Takes up to 15 minutes on two cores.
 
-- `pipeline`: cut in three stages, beside the same batches in one process.
-- `collective`: whole on two nodes. `adapters`: the same with LoRA.
+- `pipeline`: three stages, compared with the same batches in one process.
+- `collective`: the whole model on two nodes. `adapters`: the same with LoRA.
 
-It learns this program's own sources, which are younger than the model. `murmura plan` forecasts the same runs. Exit 1 when a
-bound is broken.
+The text is Murmura's own source, which is newer than the model. `murmura plan` forecasts the same
+runs. Exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ RATIO_MIN: Final = 0.85
 
 
 @click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option(
     "--model",
     default="HuggingFaceTB/SmolLM2-135M",
     show_default=True,
-    help="A name on the Hugging Face hub, a folder, or a GGUF file.",
+    help="A Hugging Face Hub name, a directory or a GGUF file.",
 )
-@click.option("--layers", default=6, show_default=True, help="Train the first so many; 0: all.")
+@click.option("--layers", default=6, show_default=True, help="Keep the first N layers; 0 keeps all.")
 @click.option("--steps", default=12, show_default=True)
-@click.option("--only", type=click.Choice(CASES), multiple=True, help="These cases alone.")
-@click.option("--any-speed", is_flag=True, help="Check that all works, and no speed.")
+@click.option("--only", type=click.Choice(CASES), multiple=True, help="Run only this case; may be repeated.")
+@click.option("--any-speed", is_flag=True, help="Check the results, but not the speed.")
 def main(
     *, as_json: bool, model: str, layers: int, steps: int, only: tuple[str, ...], any_speed: bool
 ) -> None:

@@ -1,4 +1,4 @@
-"""The model of the benchmark, and fewer layers of it."""
+"""The benchmark's model, optionally truncated to its first layers."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What a pipeline loses to machines that come and go, with and without members that change their stage: virtual time."""
+"""A pipeline's throughput under churn, with and without rebalancing, in virtual time."""

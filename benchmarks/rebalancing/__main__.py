@@ -1,6 +1,6 @@
-"""`python -m benchmarks.rebalancing --json`: a pipeline of 32 stages through 32 hours in which machines come and go.
+"""Simulate 32 hours of churn in a pipeline of 32 stages, with and without rebalancing.
 
-Prints one JSON object on stdout, everything else on stderr. Exits with 1 when a bound is broken.
+Prints JSON on stdout, and exits with 1 if a bound is exceeded.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _PERCENT_MIN: Final = 97.0
 def main() -> int:
     """Run every trace with every period."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.rebalancing", description=__doc__)
-    parser.add_argument("--json", action="store_true", help="one line, not a table of lines")
+    parser.add_argument("--json", action="store_true", help="print the JSON on one line")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument(
         "--trace",
         type=Path,
         metavar="FILE.csv",
-        help="rows of hours and machines alive, of which 16 copies run at different times",
+        help="a trace with rows of (hour, live machines); 16 time-shifted copies of it are combined",
     )
     options = parser.parse_args()
     started = time.monotonic()

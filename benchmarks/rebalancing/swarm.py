@@ -1,4 +1,6 @@
-"""A pipeline's members over hours of virtual time. Who hosts what is decided by the product's cores; calls are not simulated."""
+"""A pipeline's members in virtual time. The production cores assign stages; calls are not
+simulated.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When machines come and go: drawn, or as others have seen it."""
+"""Arrivals and departures of machines, sampled or read from a trace."""
 
 from __future__ import annotations
 
