@@ -1,4 +1,4 @@
-# Two commands do everything: `make demo` and `make test`. Both set up .venv first when it is missing.
+# `make help` lists the targets. Those that need .venv create it first.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -16,14 +16,14 @@ QUICK := smoke or not (process or slow)
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
-setup: $(STAMP) ## Make .venv and install what is pinned in constraints.txt, with every extra that can be.
+setup: $(STAMP) ## Create .venv with the versions in constraints.txt and all extras that install here.
 
 $(STAMP): pyproject.toml constraints.txt
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@echo "installing into $(VENV) (a few minutes the first time)" >&2
 	@extras=$$($(BIN)/python -c '$(EXTRAS)'); \
 	$(INSTALL) -e ".[$$extras]" 2>$(VENV)/all.log && exit; \
-	echo "not every extra can be installed here: trying one after the other" >&2; \
+	echo "not all extras can be installed here: trying them one by one" >&2; \
 	$(INSTALL) -e '.[dev]' || exit; \
 	for extra in $$(echo $$extras | tr , ' '); do \
 	  $(INSTALL) -e ".[$$extra]" 2>$(VENV)/$$extra.log || echo "without the extra '$$extra'," \
@@ -33,7 +33,7 @@ $(STAMP): pyproject.toml constraints.txt
 	@rm -rf $(VENV)/lib/python*/site-packages/trio-stubs
 	@touch $@
 
-demo: setup ## Train a model on this machine with six nodes, killing some on the way.
+demo: setup ## Train a model on six local nodes, and kill some during the run.
 	$(BIN)/murmura demo
 
 docs: setup ## Build the manual; open build/site/docs/index.html. Warnings and dead links fail.
@@ -65,5 +65,5 @@ format: setup ## Format and sort imports in place.
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-clean: ## Remove what setup made.
+clean: ## Remove .venv.
 	rm -rf $(VENV)

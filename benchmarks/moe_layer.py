@@ -49,7 +49,12 @@ class Side:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on stdout at the end.")
 @click.option("--repetitions", default=5, show_default=True, help="Repetitions per side.")
 @click.option("--seconds", default=8.0, show_default=True, help="Length of one repetition.")
-@click.option("--silent-seconds", default=30.0, show_default=True, help="Length of the phase with one host stopped.")
+@click.option(
+    "--silent-seconds",
+    default=30.0,
+    show_default=True,
+    help="Length of the phase with one host stopped.",
+)
 def main(as_json: bool, repetitions: int, seconds: float, silent_seconds: float) -> None:
     with ExitStack() as stack:
         sides = [

@@ -60,5 +60,5 @@ swarm.leave()
 right = (model(x[test]).argmax(1) == y[test]).float().mean().item()
 weights = torch.cat([parameter.detach().flatten() for parameter in model.parameters()]).numpy()
 print(
-    f"{100 * right:.1f} % right with the model {hashlib.sha256(weights.tobytes()).hexdigest()[:8]}"
+    f"{100 * right:.1f} % accuracy with the model {hashlib.sha256(weights.tobytes()).hexdigest()[:8]}"
 )

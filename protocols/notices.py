@@ -118,7 +118,7 @@ class NoticePoll:
         notice = _object(text)
         action, at = notice.get("action"), notice.get("time")
         if not isinstance(action, str) or action not in _AWS_ACTIONS:
-            raise NoticeError("the metadata server announces no action that is known")
+            raise NoticeError("the metadata server announced an unknown action")
         try:
             self._ends_unix_s = datetime.fromisoformat(str(at)).timestamp()
         except (ValueError, OverflowError):

@@ -131,7 +131,7 @@ class Pausing:
         if self._hours and not any(hours.contains(facts.minute) for hours in self._hours):
             return "outside of schedule_hours"
         if self._is_unplugged(facts):
-            return "the machine runs on its battery (schedule_on_battery)"
+            return "the machine is on battery power (schedule_on_battery)"
         if self._busy:
             return (
                 f"other programs keep more than {self._idle_load:g} cores busy (schedule_idle_load)"

@@ -25,7 +25,8 @@ INSTEAD = {
     r"hand(s|ed|ing)? in": "submit",
     r"under way|on (its|their) way": "in flight",
     r"cut in(to)?": "split",
-    r"newcomers?": "joining peer",
+    r"newcomers?|latecomers?": "joining peer",
+    r"strangers?": "non-member",
     r"friends": "peers",
     r"(a|the) processor": "CPU",
     r"in good order": "gracefully",
@@ -37,6 +38,9 @@ INSTEAD = {
 }
 NAMES = re.compile(r"`[^`\n]*`|--[\w-]+|\w*[._]\w[\w.]*|\w+ = ")
 """Code spans, flags, identifiers and keys, which keep their released names."""
+
+ARGUMENT = re.compile(r"(?m)^ +\w+: ")
+"""The name of an argument in a docstring."""
 
 Texts = Iterator[tuple[str, str]]
 
@@ -58,6 +62,7 @@ def pages() -> Texts:
         "deploy/**/*",
         "examples/*.py",
         "node/http/page/*.html",
+        "Makefile",
     )
     for pattern in patterns:
         for path in filter(Path.is_file, ROOT.glob(pattern)):
@@ -80,6 +85,17 @@ def messages() -> Texts:
                     yield f"{path.relative_to(ROOT)}:{node.lineno}", str(node.value)
 
 
+def main_path() -> Texts:
+    """Yield the source of a collective round, whose comments should read like the papers."""
+    for package in ("protocols", "swarm"):
+        for name in ("averaging", "collective", "learner"):
+            for path in (ROOT / package / name).glob("*.py"):
+                if path.name in ("census.py", "load.py"):  # not part of a round
+                    continue
+                found = re.findall(r'(?s)""".*?"""|# [^\n]*', path.read_text("utf-8"))
+                yield from ((str(path.relative_to(ROOT)), re.sub(ARGUMENT, "", t)) for t in found)
+
+
 def command_help() -> Texts:
     for text in cli_reference.page():
         yield text[:50], text
@@ -99,7 +115,9 @@ def python_api() -> Texts:
                 yield f"{name}.{member_name}", member.__doc__ or ""
 
 
-@pytest.mark.parametrize("texts", [pages, messages, command_help, run_file_keys, python_api])
+@pytest.mark.parametrize(
+    "texts", [pages, messages, main_path, command_help, run_file_keys, python_api]
+)
 def test_user_facing_text_has_no_private_terms(texts: Callable[[], Texts]) -> None:
     found = list(texts())
     assert found

@@ -31,9 +31,7 @@ _WORKER: Final = "import json, sys; from benchmarks.attach import work; print(js
 def main() -> int:
     """Measure, print, and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.attach", description=__doc__)
-    parser.add_argument(
-        "--json", action="store_true", help="print JSON (the default)"
-    )
+    parser.add_argument("--json", action="store_true", help="print JSON (the default)")
     parser.add_argument("--steps", type=int, default=STEPS)
     parser.add_argument("--all", action="store_true", help="also with 10 and 50 local steps")
     options = parser.parse_args()

@@ -127,7 +127,11 @@ def _missed(figures: dict[str, Any]) -> list[str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct", help="a model with a chat template")
+    add(
+        "--model",
+        default="HuggingFaceTB/SmolLM2-135M-Instruct",
+        help="a model with a chat template",
+    )
     add("--threads", type=int, default=1, help="torch threads per process")
     add("--json", action="store_true", help="print one line of JSON")
     options, started_s = parser.parse_args(), time.monotonic()

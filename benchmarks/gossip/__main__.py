@@ -34,9 +34,7 @@ from murmura.node.host.limits import processor
 def main() -> int:
     """Run what the arguments ask for."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.gossip", description=__doc__)
-    parser.add_argument(
-        "--json", action="store_true", help="print only JSON, without a table"
-    )
+    parser.add_argument("--json", action="store_true", help="print only JSON, without a table")
     parser.add_argument("--liars", action="store_true", help="make ten of the peers Byzantine")
     parser.add_argument(
         "--daemons", action="store_true", help="compare eight real daemons with the simulation"

@@ -53,7 +53,9 @@ PARTS: Final[dict[str, Callable[[Path, random.Random, Callable[[str], None]], di
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option("--only", type=click.Choice(list(PARTS)), help="Run and check only this part.")
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed for the times of the kills.")
+@click.option(
+    "--seed", type=int, default=1, show_default=True, help="Seed for the times of the kills."
+)
 def main(*, as_json: bool, only: str | None, seed: int) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
     began_s = time.monotonic()

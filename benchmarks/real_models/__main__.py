@@ -45,9 +45,13 @@ RATIO_MIN: Final = 0.85
     show_default=True,
     help="A Hugging Face Hub name, a directory or a GGUF file.",
 )
-@click.option("--layers", default=6, show_default=True, help="Keep the first N layers; 0 keeps all.")
+@click.option(
+    "--layers", default=6, show_default=True, help="Keep the first N layers; 0 keeps all."
+)
 @click.option("--steps", default=12, show_default=True)
-@click.option("--only", type=click.Choice(CASES), multiple=True, help="Run only this case; may be repeated.")
+@click.option(
+    "--only", type=click.Choice(CASES), multiple=True, help="Run only this case; may be repeated."
+)
 @click.option("--any-speed", is_flag=True, help="Check the results, but not the speed.")
 def main(
     *, as_json: bool, model: str, layers: int, steps: int, only: tuple[str, ...], any_speed: bool

@@ -7,6 +7,9 @@ from collections.abc import Iterator
 
 import murmura
 
+_NOT_CONSTRUCTED = ("Attachment", "RunSpec", "Swarm")
+"""Classes that only functions return, so their constructors' arguments are not shown."""
+
 
 def page() -> Iterator[str]:
     # `__all__` omits TrainerCallback, which needs an extra.
@@ -15,7 +18,8 @@ def page() -> Iterator[str]:
         if not inspect.isclass(value):
             yield _rst(f"autofunction:: murmura.{name}")
         elif value.__name__ == name:
-            yield _rst(f"autoclass:: murmura.{name}\n   :members:")
+            signature = "()" if name in _NOT_CONSTRUCTED else ""
+            yield _rst(f"autoclass:: murmura.{name}{signature}\n   :members:")
         else:  # autodoc would only say "alias of"
             table = value.__name__.removesuffix("Spec").lower()
             yield (

@@ -116,6 +116,6 @@ def load_token(path: Path) -> str:
     if not 16 <= len(text) <= _TOKEN_BYTES_MAX:
         raise ConfigError(
             f"{path} holds no token: 16 to {_TOKEN_BYTES_MAX} characters of ASCII",
-            "remove the file, and the node makes a new one",
+            "remove the file, and the node creates a new one",
         )
     return text

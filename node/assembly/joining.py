@@ -327,7 +327,7 @@ class Joining:
                 node.life.leave("another node runs with this identity")
             elif duplicate is Duplicate.GOES:
                 if node.duplicate.problem is None:
-                    log.error("another node runs with this node's identity, started after it")
+                    log.error("a newer node has the same identity")
                 node.duplicate.seen()
                 return True
         return False

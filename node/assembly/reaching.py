@@ -108,7 +108,7 @@ class DialBack:
         address = (await self._node.network.direct_peers()).get(incoming.peer, "")
         host = host_of(address)
         if host is None or self._dialling >= DIALS_AT_ONCE:
-            raise Refusal("busy", "this node cannot dial back just now", 10.0)
+            raise Refusal("busy", "this node cannot dial back at the moment", 10.0)
         self._dialling += 1
         try:
             reached = await _any_answers(str(host), request.ports)

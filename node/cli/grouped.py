@@ -8,7 +8,7 @@ import click
 
 
 class GroupedOption(click.Option):
-    """An option that `GroupedCommand` lists under `heading`."""
+    """An option that `GroupedCommand` lists under `heading`, with the plain options that follow."""
 
     def __init__(self, *args: Any, heading: str, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -20,9 +20,13 @@ class GroupedCommand(click.Command):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         sections: dict[str, list[tuple[str, str]]] = {}
+        heading, help_option = "Options", self.get_help_option(ctx)
         for param in self.get_params(ctx):
             if isinstance(param, click.Option) and (row := param.get_help_record(ctx)):
-                heading = param.heading if isinstance(param, GroupedOption) else "Other options"
+                if isinstance(param, GroupedOption):
+                    heading = param.heading
+                elif param is help_option:
+                    heading = "Other options"
                 sections.setdefault(heading, []).append(row)
         for heading, rows in sections.items():
             with formatter.section(heading):

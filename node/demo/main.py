@@ -130,7 +130,7 @@ def check_machine(options: Options, *, free_mb: int) -> None:
         )
     if options.mode == "gossip" and importlib.util.find_spec("sklearn") is None:
         raise NodeError(
-            "this demo learns the digits that come with scikit-learn, which is not installed",
+            "this demo trains on the digits dataset of scikit-learn, which is not installed",
             "pip install scikit-learn, or another --mode",
         )
 

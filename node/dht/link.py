@@ -177,4 +177,4 @@ def _checked(answer: Any, shape: type[AnswerT]) -> AnswerT:
     try:
         return decode(shape, answer)
     except SchemaError as error:
-        raise DhtProcessError(f"the dht process answered something else: {error}") from error
+        raise DhtProcessError(f"the dht process sent an unexpected response: {error}") from error

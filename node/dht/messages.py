@@ -183,7 +183,7 @@ def question_untrusted(body: bytes) -> tuple[int, Question]:
                 return number, decode(QUESTIONS[name], content)
             except SchemaError as error:
                 raise RemoteProtocolError(f"not a {name}: {error}") from error
-    raise RemoteProtocolError("not a question to the dht process")
+    raise RemoteProtocolError("not a request to the dht process")
 
 
 def answer_untrusted(body: bytes) -> tuple[int, Any]:
@@ -193,7 +193,7 @@ def answer_untrusted(body: bytes) -> tuple[int, Any]:
             return number, answer
         case {"id": int(number), "failed": str(reason)}:
             return number, Failed(reason)
-    raise RemoteProtocolError("not an answer of the dht process")
+    raise RemoteProtocolError("not a response from the dht process")
 
 
 def _pack(data: Any) -> bytes:

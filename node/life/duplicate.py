@@ -28,6 +28,6 @@ class DuplicateWatch:
         if self._seen_s is None or trio.current_time() - self._seen_s > SEEN_S:
             return None
         return (
-            "another node runs with this node's identity, started after it; stop it and"
+            "a newer node has the same identity; stop it and"
             " remove identity.key from its state directory"
         )

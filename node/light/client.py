@@ -189,11 +189,11 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "--rounds",
         action="store_true",
-        help="ask all of them once for each line on stdin, of which the first is the invite or empty",
+        help="query all addresses once per line on stdin; the first line is the invite, or empty",
     )
     options = parser.parse_args(arguments)
     if not options.rounds and len(options.address) > 1:
-        parser.error("several addresses go with --rounds")
+        parser.error("several addresses require --rounds")
     try:
         if options.rounds:
             return answer_rounds(options.address, options.deadline_s)

@@ -52,7 +52,7 @@ PIECE_BYTES: Final = PREFIX_BYTES + _LIMITS.header_bytes_max
 
 NOT_LIBP2P: Final = "the remote end is not a libp2p node with Noise and Yamux"
 ANOTHER_PEER: Final = "another peer answers there: its ID does not match the address"
-NO_STATUS: Final = "it answers, but is not a Murmura node that gives its status"
+NO_STATUS: Final = "it responds, but does not serve a Murmura status"
 HUNG_UP: Final = "it hung up before it answered"
 
 

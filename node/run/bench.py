@@ -46,7 +46,7 @@ def measure(
     block = os.urandom(_BLOCK)
     hashes = rate(lambda: hashlib.sha256(block).digest(), _HASH_S)
     yield Measured("sha256, one core", hashes * _BLOCK / 1e6, "MB/s")
-    yield Measured("disk, written through", _written_per_s(folder, block) / 1e6, "MB/s")
+    yield Measured("disk, synchronous writes", _written_per_s(folder, block) / 1e6, "MB/s")
     yield from measure_mode(run, config, max(1.0, seconds - (time.monotonic() - began_s)))
 
 

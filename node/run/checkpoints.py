@@ -291,7 +291,7 @@ class Checkpoints:
                 shutil.rmtree(aside, ignore_errors=True)
                 self._folder.rename(aside)
         except OSError as error:
-            self._note_problem(f"checkpoints cannot be put aside: {error.strerror}")
+            self._note_problem(f"checkpoints cannot be set aside: {error.strerror}")
         return str(aside)
 
     # --- pieces ---

@@ -383,7 +383,7 @@ class Attachment:
         except NetworkEndedError as error:
             # Hours of somebody's training are worth more than its being common.
             self.is_here = False
-            log.warning("the network has ended, and training continues alone: %s", error)
+            log.warning("the node has stopped, and training continues alone: %s", error)
 
     def _waits(self) -> None:
         """Say once for what the script waits."""

@@ -109,9 +109,7 @@ def trained_by(
         raise ConfigError(f"{name_of(type(optimizer))} cannot be used here: {problem}")
     kinds = {base.__name__ for module in model.modules() for base in type(module).__mro__}
     if sharded := next((name for kind, name in _SHARDED.items() if kind in kinds), None):
-        raise ConfigError(
-            f"this model is sharded by {sharded}, and cannot take part yet", _ORDINARY
-        )
+        raise ConfigError(f"this model is sharded by {sharded}, which is not supported", _ORDINARY)
     try:
         trained, frozen = trained_and_frozen(model, optimizer)
     except ValueError as error:
@@ -121,7 +119,7 @@ def trained_by(
     for tensor, parameter in trained:
         if hasattr(parameter, "placements") or parameter.is_meta or not parameter.numel():
             raise ConfigError(
-                f"{tensor} is sharded, or not here as a whole: models under FSDP or DeepSpeed cannot take part yet",
+                f"{tensor} is sharded or offloaded: FSDP and DeepSpeed models are not supported",
                 _ORDINARY,
             )
         if not parameter.is_floating_point():

@@ -171,7 +171,7 @@ def _run_of(swarm: Swarm) -> RunSpec:
     if not isinstance(run.model, ScriptExpertsSpec):
         raise ConfigError(
             f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model: scripts cannot host or call its experts",
-            "murmura.experts_run(name, layers, width=...) makes a run for scripts that host experts",
+            "murmura.experts_run(name, layers, width=...) creates a run for scripts that host experts",
         )
     return run
 

@@ -99,7 +99,7 @@ class Swarm:
           NodeError: If the node cannot start or the swarm has been closed.
         """
         if self.entered and not self._thread.is_alive():
-            raise NodeError("this swarm was left", "murmura.join(...) opens another one")
+            raise NodeError("this swarm has been closed", "murmura.join(...) opens another one")
         return self if self.entered else self.__enter__()
 
     def leave(self) -> None:
@@ -160,7 +160,7 @@ class Swarm:
         if self._part is None:
             self._part = make()
         if not isinstance(self._part, kind):
-            raise NodeError("this script takes part in the run in another way already")
+            raise NodeError("this script already has a different role in the run")
         return self._part
 
     def take_part(
@@ -183,7 +183,7 @@ class Swarm:
         """
         if self._takes_part:
             raise NodeError(
-                "this swarm has an optimizer already, and a node takes part with one",
+                "this swarm already has an optimizer, and supports only one",
                 "open another swarm for the second one, or give one optimizer both models' parameters",
             )
         self._takes_part = True

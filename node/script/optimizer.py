@@ -259,7 +259,7 @@ class Optimizer(torch.optim.Optimizer):
         try:
             self._thread.until_batch()
         except NetworkEndedError as error:
-            raise NodeError(f"the network has ended: {error}") from error
+            raise NodeError(f"the node has stopped: {error}") from error
 
 
 def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | None) -> None:
@@ -269,7 +269,7 @@ def _check(swarm: Swarm, optimizer: torch.optim.Optimizer, strategy: Strategy | 
     if run.mode not in MODES or not isinstance(run.model, ScriptModelSpec):
         raise ConfigError(
             f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model, which no script trains",
-            "murmura.script_run(name, optimizer) makes a run for scripts",
+            "murmura.script_run(name, optimizer) creates a run for scripts",
         )
     if run.model.tensors is not None:
         raise ConfigError(

@@ -145,7 +145,7 @@ class AdaptiveCollective(Collective):
 
     @property
     def gathering(self) -> Gathering:
-        """Whom the current round waits for, and for how long."""
+        """The peers that the current round waits for, and for how long."""
         line, plan, spec = self._fragment.line, self.plan, self._spec
         ready = {peer for peer, (its, _) in self._joining.items() if its == line}
         ready |= {peer for peer, call in self._heard.items() if call.line == line}
@@ -250,7 +250,7 @@ class AdaptiveCollective(Collective):
         match event.message:
             case Joining() if event.peer not in self.contacts:
                 self._stopping.returned(event.peer)
-                return self._stranger(event.now_s)
+                return self._look_up_members(event.now_s)
             case Joining(line):
                 self._joining[event.peer] = line, event.now_s
                 return ()
@@ -279,7 +279,9 @@ class AdaptiveCollective(Collective):
 
     def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
         if self.ready and len(status.fragments) == 1 and self._ignores(status):
-            if status.step and self._is_alongside(status):  # or one Byzantine peer would outvote them
+            if status.step and self._is_alongside(
+                status
+            ):  # or one Byzantine peer would outvote them
                 self.progress.alongside.add(peer)
             status = PeerStatus(0, ())
         return super()._status_answered(peer, status)

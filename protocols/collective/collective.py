@@ -309,7 +309,7 @@ class Collective:
         if call.fragment >= len(self.fragments):
             return [Blame(peer, f"announces a round of nonexistent fragment {call.fragment}")]
         if peer not in self.contacts:
-            return self._stranger(now_s)
+            return self._look_up_members(now_s)
         fragment = self.fragments[call.fragment]
         if not self.ready:
             return []
@@ -349,7 +349,7 @@ class Collective:
         elif fragment.round_version < call.version <= last:
             fragment.called_to = call.version
 
-    def _stranger(self, now_s: float) -> list[CollectiveEffect]:
+    def _look_up_members(self, now_s: float) -> list[CollectiveEffect]:
         """Look up the members again, because an unlisted peer has called. This is rate-limited."""
         if now_s < self._looked_at_s + _LOOK_S:
             return []

@@ -134,18 +134,18 @@ class RunSpec(_Common):
 
     @property
     def has_examples(self) -> bool:
-        """Rows of a batch are whole examples of varying length, not windows of one token stream."""
+        """Whether rows of a batch are whole examples, rather than windows of one token stream."""
         is_dataset = isinstance(self.data, ExamplesSpec | OwnDataSpec)
         return is_dataset and isinstance(self.model, HuggingFaceSpec)
 
     @property
     def evaluates_result(self) -> bool:
-        """The final model is evaluated. A dataset of examples may have no validation data."""
+        """Whether the final model is evaluated. A dataset of examples may have no validation data."""
         return bool(self.training.evaluate_every) or not isinstance(self.data, ExamplesSpec)
 
     @property
     def first_step(self) -> int:
-        """The step at which the run starts: 0, or that of the `[start]` checkpoint."""
+        """The step of the `[start]` checkpoint, or 0 without one."""
         return self.start.step if self.start is not None else 0
 
     def settings(self, shape: type[TableT]) -> TableT:
@@ -168,7 +168,7 @@ class RunSpec(_Common):
 
     @property
     def shares_steps(self) -> bool:
-        """All peers train one model, so that a step means the same to all of them."""
+        """Whether all peers train one model, so that they count the same steps."""
         return bool(getattr(self.table, "SHARES_STEPS", False))
 
     @property
@@ -253,7 +253,7 @@ def run_from_canonical_bytes_untrusted(raw: bytes, expected: RunID) -> RunSpec:
     try:
         run = run_from_plain(unpack_untrusted(raw))
     except SchemaError as error:
-        raise UnknownRunError(f"this program cannot take part in the run: {error}") from error
+        raise UnknownRunError(f"this version cannot join the run: {error}") from error
     tables = (run.data, run.model)
     if any(getattr(table, key) for table in tables for key in getattr(table, "LOCAL", ())):
         raise RemoteProtocolError("a run from a peer must not name a local path")

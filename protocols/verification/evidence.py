@@ -125,7 +125,7 @@ def examine_untrusted(raw: bytes, run: RunID, verify: VerifySignature) -> Proven
     proof = hashlib.blake2b(raw, digest_size=32).digest()
     if isinstance(evidence, Contradiction):
         _check_contradiction(evidence, run, verify)
-        return Proven(evidence.signer, "signed two things that contradict each other", proof)
+        return Proven(evidence.signer, "signed two contradictory statements", proof)
     return _judged(evidence, run, verify, proof)
 
 
@@ -154,7 +154,7 @@ def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes)
             raise RemoteProtocolError("a verdict that its member has not signed")
     judges = frozenset(members[index] for index in voters)
     if charge is None:
-        reason = "did not compute what it gave to the others"
+        reason = "submitted a result that it did not compute"
         return Proven(members[found.accused], reason, proof, judges, frozenset(members))
     accuser = members[charge.accuser]
     accused_of = Word(charge.chunk, charge.signature)

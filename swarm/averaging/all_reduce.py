@@ -135,7 +135,7 @@ class Averaged:
     chunks: tuple[Chunk, ...] = ()
     """The mean as it was sent, unless that was in float32."""
     inputs: Inputs | None = None
-    """What the group sent to our shard; see `Averager.bounding`."""
+    """The members' inputs to our shard; see `Averager.bounding`."""
 
     @property
     def vector(self) -> Vector:

@@ -41,7 +41,7 @@ def reduce_part(contributions: Sequence[Tensor]) -> Tensor:
     """
     first, *others = contributions
     if any(other.shape != first.shape or other.dtype != first.dtype for other in others):
-        raise LocalProtocolError("contributions to one part differ in shape or dtype")
+        raise LocalProtocolError("contributions to one shard differ in shape or dtype")
     total = first.clone()
     for other in others:
         total += other

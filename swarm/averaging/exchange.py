@@ -261,9 +261,9 @@ class Exchange:
                 )
                 for part, peer in enumerate(self._cut.members):
                     if part != self._mine and self._cut.chunks[part]:
-                        line = iter(range(len(self._cut.chunks[part])))
+                        pending = iter(range(len(self._cut.chunks[part])))
                         for _ in range(min(at_once, len(self._cut.chunks[part]))):
-                            nursery.start_soon(attempt, self._send_chunks, part, peer, line)
+                            nursery.start_soon(attempt, self._send_chunks, part, peer, pending)
         finally:
             self._over = bool(failures) or self._over
         if failures:
@@ -312,8 +312,8 @@ class Exchange:
 
     # --- sending to the owners ---
 
-    async def _send_chunks(self, part: int, peer: PeerID, line: Iterator[int]) -> None:
-        for chunk in line:
+    async def _send_chunks(self, part: int, peer: PeerID, pending: Iterator[int]) -> None:
+        for chunk in pending:
             await self._send_chunk(part, peer, chunk)
 
     async def _send_chunk(self, part: int, peer: PeerID, chunk: int) -> None:
@@ -552,7 +552,7 @@ def _owner_signature(
     """
     owner, digest = effect.members[part].peer, effect.digests[part]
     if not isinstance(signature, bytes) or not notary.take_sum(effect, owner, digest, signature):
-        raise ExchangeFailedError(holder, "its mean lacks the signature of a part's owner")
+        raise ExchangeFailedError(holder, "its mean lacks the signature of a shard's owner")
     return signature
 
 

@@ -21,7 +21,7 @@ OWN: Final = "own"
 
 INFO: Final = ModeInfo(
     name=MODE,
-    summary="a whole model on every peer; groups average how far they have come, now and then (DiLoCo)",
+    summary="a whole model on every peer; groups periodically average their outer gradients (DiLoCo)",
     build="murmura.swarm.collective.mode:CollectiveMode",
     stepping=lambda run: "shared" if run.settings(CollectiveSpec).recipe else "parallel",
     shown=(
@@ -33,19 +33,19 @@ INFO: Final = ModeInfo(
     metrics=(
         Metric(
             key="accuracy",
-            help="Of what `murmura export` writes, on held-out data, 0 to 1.",
+            help="Validation accuracy of the model that `murmura export` writes, 0 to 1.",
             unit=Unit.PERCENT,
         ),
-        Metric(key="rounds", counts=True, help="Averages of a fragment that succeeded."),
-        Metric(key="rounds_missed", counts=True, help="Averages of a fragment that did not."),
-        Metric(key="rounds_rejected", counts=True, help="Averages that failed their test."),
-        Metric(key="group", help="Peers in the last average."),
+        Metric(key="rounds", counts=True, help="Successful rounds, over all fragments."),
+        Metric(key="rounds_missed", counts=True, help="Missed rounds, over all fragments."),
+        Metric(key="rounds_rejected", counts=True, help="Rounds whose mean was rejected."),
+        Metric(key="group", help="Peers in the last round."),
         Metric(key="joined_early", counts=True, help="Rounds joined before all local steps."),
-        Metric(key="adoptions", counts=True, help="Outer states taken over from members."),
-        Metric(key="rollbacks", counts=True, help="Returns to the outer parameters."),
+        Metric(key="adoptions", counts=True, help="Outer states adopted from members."),
+        Metric(key="rollbacks", counts=True, help="Rollbacks to the outer parameters."),
         Metric(
             key="last_round_seconds",
-            help="Since the last average that succeeded.",
+            help="Time since the last successful round.",
             unit=Unit.SECONDS,
         ),
     ),

@@ -14,7 +14,7 @@ def read_digits() -> Images:
         from sklearn.datasets import load_digits
     except ImportError as error:
         raise DataError(
-            "the digits come with scikit-learn, which is not installed; install it: pip install scikit-learn"
+            "the digits dataset needs scikit-learn, which is not installed: pip install scikit-learn"
         ) from error
     found = load_digits()
     return checked((found.images * 15).astype(np.uint8), found.target, "the digits")

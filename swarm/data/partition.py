@@ -20,7 +20,7 @@ def held_out_split(count: int, *, held_out: float, seed: int) -> tuple[list[int]
     Raises DataError when there are fewer than two.
     """
     if count < 2:
-        raise DataError(f"training and testing take two samples at least; there are {count}")
+        raise DataError(f"training and validation need at least two samples; there are {count}")
     order = list(range(count))
     random.Random(f"murmura held out:{seed}").shuffle(order)
     cut = min(max(1, round(count * held_out)), count - 1)

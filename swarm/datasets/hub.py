@@ -27,12 +27,12 @@ def locate(place: str, *, subset: str = "") -> str:
         raise
     except ImportError as error:
         raise DataError(
-            f"there is no file or directory {place}, and hub datasets need the extra `huggingface`"
+            f"there is no file or directory {place}, and Hub datasets need the extra `huggingface`"
         ) from error
     except Exception as error:  # the hub client and its transports share no base class
         cause = " ".join(str(error).split()) or type(error).__name__
         raise DataError(
-            f"there is no file or directory {place}, and downloading it from the Hugging Face hub"
+            f"there is no file or directory {place}, and downloading it from the Hugging Face Hub"
             f" failed: {shown(cause[:400])}"
         ) from error
 

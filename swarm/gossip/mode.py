@@ -199,7 +199,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             raise ExportRefusedError("this node has not started training yet")
         vectors = [await peer.on_model(models.copy)]
         if vectors[0] is None:
-            raise ExportRefusedError("this peer's model is not finite just now")
+            raise ExportRefusedError("this peer's model is currently not finite")
         if options.get("consensus"):
             for who, _ in peer.core.neighbourhood.in_order():
                 vectors.append(await peer.fetch_newest(who))

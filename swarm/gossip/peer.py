@@ -468,7 +468,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     async def _fetched(self, peer: PeerID, offer: ModelOffer) -> Tensor:
         signed = signed_bytes(self._context.run.run_id, peer, offer)
         if not self._context.verify(peer, signed, offer.signature):
-            raise RemoteProtocolError("its offer of a model is not signed by it", peer)
+            raise RemoteProtocolError("offered a model without a valid signature", peer)
         specs = expected_specs(self._models.tensors_of(self._models.learner.flat))
         fetch = Fetch(
             self._caller,
@@ -480,7 +480,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         )
         state = await fetch.run([peer])
         if state.root != offer.root:
-            raise RemoteProtocolError("sent another model than it signed for", peer)
+            raise RemoteProtocolError("sent a model that differs from the one it signed", peer)
         return await self._codec.run_own(functools.partial(self._models.vector_of, state.tensors))
 
     async def fetch_newest(self, peer: PeerID) -> Tensor | None:

@@ -124,7 +124,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self._thread.join, CLOSE_S)
         if self._thread.is_alive():
-            log.warning("compute thread left behind: name=%s", self._thread.name)
+            log.warning("compute thread abandoned: name=%s", self._thread.name)
 
     @property
     def waiting(self) -> int:

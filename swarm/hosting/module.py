@@ -268,7 +268,7 @@ class HostedModule:
         expected = {name: (view.shape, view.dtype) for name, view in views.items()}
         if expected != {name: (tensor.shape, tensor.dtype) for name, tensor in tensors.items()}:
             raise LocalProtocolError(
-                "the snapshot is not of this module: its names, shapes or dtypes differ"
+                "the snapshot does not match this module: its names, shapes or dtypes differ"
             )
         with torch.no_grad():
             for name, view in views.items():

@@ -75,7 +75,7 @@ def closure_problem(optimizer: torch.optim.Optimizer) -> str | None:
     ]
     if not wanted:
         return None
-    return "each of its steps computes the loss several times, here it gets one gradient"
+    return "it evaluates the loss several times per step, but gets only one gradient here"
 
 
 def fresh_state(optimizer: torch.optim.Optimizer) -> Any:

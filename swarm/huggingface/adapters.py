@@ -84,7 +84,7 @@ def initialize_adapters(network: nn.Module) -> None:
         elif ".lora_B." in name or ".lora_embedding_A." in name:
             nn.init.zeros_(parameter)
         else:
-            raise DataError(f"model.lora.targets: {name} is not of a linear layer or an embedding")
+            raise DataError(f"model.lora.targets: {name} is not a linear layer or an embedding")
 
 
 def linear_layers(network: nn.Module) -> tuple[str, ...]:

@@ -84,7 +84,7 @@ def turns_of(folder: Path) -> TurnsSpec:
         return _turns(tokenizer)
     except Exception as error:  # a template may refuse what it likes, and in any way
         raise DataError(
-            f"the chat template in {folder} does not put texts one after the other: {str(error)[:200]}"
+            f"the chat template in {folder} does not simply concatenate messages: {str(error)[:200]}"
         ) from error
 
 

@@ -57,7 +57,9 @@ def open_config(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig:
     except Exception as error:  # each architecture raises its own exceptions
         raise config_error(error, data, folder) from error
     if tied and not config.tie_word_embeddings:
-        raise DataError(f"the model in {folder} has two matrices where the run has one: model.tied")
+        raise DataError(
+            f"the model in {folder} has separate input and output embeddings, but the run sets model.tied"
+        )
     if tied is not None:
         config.tie_word_embeddings = tied
     return config

@@ -77,7 +77,7 @@ def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
             raise DataError(f"{folder} has no {lacking[0]}: save model and tokenizer there first")
         if not weights and any(any(folder.glob(kind)) for kind in _CODE):
             raise DataError(
-                f"the weights in {folder} are in a form that can hold code: load them with transformers, and write them"
+                f"the weights in {folder} are in a format that can contain code: load them with transformers, and write them"
                 " with save_pretrained"
             )
         others = (path for pattern in _OTHER_WEIGHTS for path in sorted(folder.glob(pattern)))

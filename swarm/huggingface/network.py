@@ -28,7 +28,7 @@ def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
     """Build a stage of the model that a run names, from the folder where this machine has it. Raises DataError."""
     folder = Path(spec.folder)
     if spec.lora is not None and not has_weights(folder, spec.files):
-        raise DataError(f"{folder} has no weights, and adapters alone make no model")
+        raise DataError(f"{folder} has no weights, and adapters need a pretrained base model")
     bits = None if spec.lora is None else spec.base_bits
     if cut.is_first and cut.is_last:
         module = build_whole(folder, seed=seed, tied=spec.tied, files=spec.files, frozen_bits=bits)

@@ -82,7 +82,7 @@ def save_folder(
         and {file.name for file in path.iterdir()} - {STAGING}
         and not (path / ABOUT).exists()
     ):
-        raise DataError(f"{path} holds something else: name a new directory")
+        raise DataError(f"{path} contains other files: name a new directory")
     if merge and model.lora is None:
         raise DataError("this run trains the whole model: there is nothing to merge")
     source = Path(model.folder)

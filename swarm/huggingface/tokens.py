@@ -95,9 +95,7 @@ def run_tokens(
                     passing.flush()
                     return _mapped(Path(passing.name))  # what is mapped outlives its name
     except OSError as error:
-        raise DataError(
-            f"the run's text cannot be kept as tokens: {error.strerror or error}"
-        ) from error
+        raise DataError(f"cannot store the run's tokens: {error.strerror or error}") from error
 
 
 def _write(

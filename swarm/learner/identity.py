@@ -28,7 +28,7 @@ _SAMPLES: Final = 256
 """Elements compared per frozen tensor. Different base models differ almost everywhere."""
 _COUNT_MAX: Final = 1 << 16
 """The limit on tensors that a run's name ranges expand to. It only affects an error message."""
-_COPIES: Final = ": those that keep a second copy of the weights cannot take part"
+_COPIES: Final = ": optimizers that keep a second copy of the weights are not supported"
 _NUMBER: Final = re.compile(r"(?:^|\.)(0|[1-9]\d{0,8})(?=\.|$)")
 _SPAN: Final = re.compile(r"(?:^|\.)(\d{1,9})-(\d{1,9})(?=\.|$)")
 
@@ -43,9 +43,9 @@ def trained_and_frozen(model: nn.Module, optimizer: torch.optim.Optimizer) -> tu
     trained = [(name, p) for name, p in named if id(p) in ours and p.requires_grad]
     if not trained:
         raise ValueError(f"the optimizer trains no parameter of this model{_COPIES}")
-    if strangers := len(ours - {id(parameter) for _, parameter in named}):
+    if foreign := len(ours - {id(parameter) for _, parameter in named}):
         raise ValueError(
-            f"the optimizer trains {strangers} tensors that are not in this model{_COPIES}"
+            f"the optimizer trains {foreign} tensors that are not in this model{_COPIES}"
         )
     chosen = {id(parameter) for _, parameter in trained}
     return trained, [(name, p) for name, p in named if id(p) not in chosen]
@@ -129,8 +129,8 @@ def difference(run: ScriptModelSpec, ours: ScriptModelSpec) -> str:
         if name not in theirs:
             return f"{name} ({_text(shape)}) is trained here, and not there"
     return (
-        "what is trained is the same, but the frozen weights beneath differ: "
-        "another base model, or the same one in 4 or 8 bits on one side alone"
+        "the trained tensors match, but the frozen weights differ: "
+        "the base model is different, or is quantized on only one side"
     )
 
 
@@ -164,4 +164,4 @@ def sample_of(parameter: Tensor) -> bytes:
 
 
 def _text(shape: Shape) -> str:
-    return "x".join(map(str, shape)) if shape else "one number"
+    return "x".join(map(str, shape)) if shape else "scalar"

@@ -136,7 +136,7 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
     elif isinstance(data, ImagesSpec):
         images = read_images(Path(path or data.pattern).expanduser(), sha256=data.sha256)
     else:
-        raise DataError("this run's data is a script's own: join it from that script")
+        raise DataError("a script supplies this run's data: join it from that script")
     return ClassificationTask(run, standardised(images, held_out=data.held_out, seed=run.seed))
 
 

@@ -159,7 +159,7 @@ def read_manifest(path: Path, run: RunID, *, version_max: int | None = None) -> 
     """Read one manifest, its tensors not yet. Raises CheckpointRefusedError."""
     manifest = _decoded(path)
     if manifest.run != str(run):
-        raise CheckpointRefusedError(f"it is of another run, {manifest.run[:16]}")
+        raise CheckpointRefusedError(f"it belongs to another run, {manifest.run[:16]}")
     if version_max is not None and manifest.version > version_max:
         raise CheckpointRefusedError(
             f"its version {manifest.version} is beyond the end of the run, {version_max}"
@@ -168,7 +168,7 @@ def read_manifest(path: Path, run: RunID, *, version_max: int | None = None) -> 
     if path.parent.name != folder_name(manifest.part) or path.stem != expected:
         raise CheckpointRefusedError("its path names another part, epoch or version")
     if manifest.file != expected + TENSORS_SUFFIX:
-        raise CheckpointRefusedError("it names another file than its own")
+        raise CheckpointRefusedError("it names a file other than its own")
     return manifest
 
 
@@ -180,7 +180,7 @@ def _decoded(path: Path) -> CheckpointManifest:
     except OSError as error:
         raise CheckpointRefusedError(f"cannot be read: {error.strerror}") from error
     except (ValueError, RecursionError) as error:
-        raise CheckpointRefusedError("it is torn: not JSON") from error
+        raise CheckpointRefusedError("it is truncated or corrupt: not JSON") from error
     form = data.get("format") if isinstance(data, dict) else None
     if isinstance(form, int) and form > FORMAT:
         raise CheckpointRefusedError(

@@ -165,7 +165,7 @@ def load_checkpoint(
     except (SafetensorError, OSError) as error:
         raise CheckpointRefusedError(f"not a safetensors file: {error}") from error
     if {name: spec_of(tensor) for name, tensor in tensors.items()} != listed:
-        raise CheckpointRefusedError("its file has other tensors than its manifest lists")
+        raise CheckpointRefusedError("its file does not have the tensors that its manifest lists")
     try:
         for name, tensor in tensors.items():
             check_finite_untrusted(tensor, name)

@@ -116,7 +116,7 @@ class ChunkFetch:
         same = [witness for witness, root in roots.items() if root == manifest.root]
         others = Counter(root for root in roots.values() if root != manifest.root)
         if others and max(others.values()) > 1 + len(same):
-            raise FetchError(f"most others have another state of {self._part} than its donor")
+            raise FetchError(f"most members have a different state of {self._part} than its donor")
         return same
 
     async def _manifest_of(self, donor: PeerID, version: int | None) -> Manifest:
@@ -174,7 +174,7 @@ class ChunkFetch:
             nursery.cancel_scope.cancel()  # a second copy of a chunk may still be on its way
         if plan.stuck:
             blamed = ", ".join(peer.short for peer in plan.blamed) or "nobody"
-            raise FetchError(f"every donor failed; false bytes from: {blamed}")
+            raise FetchError(f"every donor failed; invalid data from: {blamed}")
         if not plan.done:
             raise FetchError(f"no donor has sent anything for {_STALLED_S:g} s")
 

@@ -280,14 +280,14 @@ class InitialState:
         except (FetchError, OSError) as error:
             log.warning("checkpoint not fetched: part=%s peer=%s reason=%s", file.part, peer, error)
             if isinstance(error.__cause__, RemoteProtocolError):
-                self._blame(peer, "sent other tensors than it had named")
+                self._blame(peer, "sent tensors that differ from those it listed")
             elif self._faults_of(peer) > faults_before:
                 self._false.add(peer)
             return None
         if checkpoint.manifest.sha256 == file.sha256:
             return checkpoint
         await trio.to_thread.run_sync(delete, checkpoint)
-        self._blame(peer, "sent another checkpoint than the one whose hash it named")
+        self._blame(peer, "sent a checkpoint that does not match its stated hash")
         return None
 
     def _write(self, file: StartFile, tensors: Mapping[str, Tensor]) -> Checkpoint:

@@ -47,7 +47,7 @@ def read_sealed(path: Path, run: RunID) -> Any:
     try:
         return unpack_untrusted(_body_of(raw, run))
     except RemoteProtocolError as error:
-        raise FileRefusedError("it is torn or damaged") from error
+        raise FileRefusedError("it is truncated or damaged") from error
 
 
 def _body_of(raw: bytes, run: RunID) -> bytes:
@@ -55,7 +55,7 @@ def _body_of(raw: bytes, run: RunID) -> bytes:
     data = unpack_untrusted(raw)
     form = data.get("format") if isinstance(data, dict) else None
     if not isinstance(form, int):
-        raise FileRefusedError("it is another file, or one of a program before the first release")
+        raise FileRefusedError("it is a different kind of file, or predates the first release")
     if form > FORMAT:
         raise FileRefusedError(
             f"it has format {form}, but this release reads {FORMAT}: it is from a newer release"
@@ -65,7 +65,7 @@ def _body_of(raw: bytes, run: RunID) -> bytes:
     except SchemaError as error:
         raise FileRefusedError(f"it is damaged: {error}") from error
     if envelope.run != str(run):
-        raise FileRefusedError(f"it is of another run, {envelope.run[:16]!r}")
+        raise FileRefusedError(f"it belongs to another run, {envelope.run[:16]!r}")
     if hashlib.sha256(envelope.body).digest() != envelope.sha256:
         raise FileRefusedError("it is damaged: its content does not match its hash")
     return envelope.body

@@ -209,7 +209,7 @@ class Verifier:
             is_new = await trio.to_thread.run_sync(self._signed.note, place)
         except OSError as error:
             log.error("cannot save this node's signed statements: %s", error)
-            raise NotCommittedError(me, "cannot write what it signs") from error
+            raise NotCommittedError(me, "cannot save its signed statements") from error
         if not is_new:
             raise NotCommittedError(me, "was in this exchange before it restarted")
 
@@ -264,7 +264,7 @@ class Verifier:
             with self._caller.guard.blaming(peer):
                 message = decode_message_untrusted(answer.message)
                 if not isinstance(message, Committed):
-                    raise RemoteProtocolError("answers a commitment with something else")
+                    raise RemoteProtocolError("sent an unexpected response to a commitment")
                 self._take_commitment(kept, peer, message, answer.tensors)
         except (PeerUnreachableError, StreamClosedError, RemoteProtocolError) as error:
             log.info("no commitment: peer=%s reason=%s", peer, error)

@@ -11,7 +11,7 @@ def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
     if node_options.stage is not None:
         raise ValueError(f"the run {run.name} has no stages: every peer has a whole model")
     if not node_options.train:
-        raise ValueError(f"a peer of the run {run.name} has nothing to do but to train")
+        raise ValueError(f"a peer of the run {run.name} can only train, and hosts nothing")
 
 
 def check_data(run: RunSpec, path: str) -> str:

@@ -75,8 +75,8 @@ class _Rewind(click.ParamType[Rewind]):
 
 @click.command()
 @click.option("--steps", type=_Length("steps"), help="New total length, or with + how much to add.")
-@click.option("--tokens", type=_Length("tokens"), help="The same in tokens, e.g. +10M.")
-@click.option("--passes", type=_Length("passes"), help="The same in passes over the data.")
+@click.option("--tokens", type=_Length("tokens"), help="Like --steps, in tokens, e.g. +10M.")
+@click.option("--passes", type=_Length("passes"), help="Like --steps, in passes over the data.")
 @click.option("--lr", type=FiniteRange(1e-12, 1e6), metavar="RATE", help="New peak learning rate.")
 @click.option(
     "--data",
@@ -100,7 +100,7 @@ class _Rewind(click.ParamType[Rewind]):
 @click.option("--allow", multiple=True, metavar="PEER", help="Add a peer to the allowlist.")
 @click.option("--disallow", multiple=True, metavar="PEER", help="Remove a peer from the allowlist.")
 @click.option("--ban", multiple=True, metavar="PEER", help="Ban a peer on every node of the run.")
-@click.option("--unban", multiple=True, metavar="PEER", help="Lift such a ban.")
+@click.option("--unban", multiple=True, metavar="PEER", help="Lift a ban made with --ban.")
 @click.option(
     "--owner", type=PeerIdType(), help="Hand the run over to this key; see `murmura owner`."
 )

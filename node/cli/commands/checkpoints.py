@@ -204,13 +204,14 @@ def verify_command(
     return exit_codes.FAILED if bad else exit_codes.OK
 
 
-@command.command("export")
+@command.command("export", short_help="Write the model of a checkpoint to a file or directory.")
 @click.argument("path", type=click.Path(path_type=Path))
 @click.option("--run-id", metavar="ID", default="", help="The run to export: a prefix of its id.")
 @click.option(
     "--step",
     type=click.IntRange(0),
-    help="The step to export. Default: the newest complete and intact one.",
+    metavar="N",
+    help="The step to export. [default: the newest complete and intact one]",
 )
 @best_option
 @merged_option
@@ -324,7 +325,7 @@ def _export(
     return facts
 
 
-@command.command("delete")
+@command.command("delete", short_help="Delete this machine's checkpoints of a run.")
 @click.argument("run")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option

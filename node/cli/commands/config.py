@@ -92,7 +92,7 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
             click.echo(shown(line))
 
 
-@command.command()
+@command.command(short_help="Print the [data] table for files of the kind text or documents.")
 @click.argument("pattern")
 @click.option(
     "--bytes-max", type=int, default=None, metavar="BYTES", help="Maximum amount of text to use."

@@ -79,6 +79,8 @@ def command(
 
     collective: peers that average 4-bit updates every 30 steps end with the same model, nearly
     as good as single-process training, for a hundredth of the traffic.
+
+    moe: no expert is lost with its host, and the loss stays close to that of an undisturbed run.
     """
     if power_loss and (mode != "pipeline" or plant):
         raise click.UsageError(

@@ -20,8 +20,9 @@ def command(context: click.Context, *, topic: str | None) -> None:
         chapter.name: chapter for chapter in files("murmura.node.cli").joinpath("topics").iterdir()
     }
     if topic is None:
+        width = max(map(len, chapters))
         for name in sorted(chapters):
-            click.echo(f"murmura help {name:<20}{_title(chapters[name])}")
+            click.echo(f"murmura help {name:<{width}}  {_title(chapters[name])}")
         return
     if topic in chapters:
         click.echo(chapters[topic].read_text("utf-8"), nl=False)

@@ -11,15 +11,18 @@ from typing import Any
 import click
 
 from murmura.node.cli.commands.plan import Bandwidth
+from murmura.node.cli.grouped import GroupedCommand, GroupedOption
 from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, PeerIdType, text_options
 from murmura.node.run.new_own import OwnData
 from murmura.protocols.ids import PeerID
 
 
-@click.command()
+@click.command(cls=GroupedCommand)
 @click.argument("text")
 @click.option(
     "--name",
+    cls=GroupedOption,
+    heading="Name and data",
     default="",
     metavar="NAME",
     help="Name of the run. [default: the file or directory name]",
@@ -52,7 +55,12 @@ from murmura.protocols.ids import PeerID
     help="Maximum sequence length. [default: 4096 tokens for conversations, 512 for text; 128 bytes without --model]",
 )
 @click.option(
-    "--tokens", type=LargeCount(), metavar="N", help="Length of the run in tokens, e.g. 50M."
+    "--tokens",
+    cls=GroupedOption,
+    heading="Length",
+    type=LargeCount(),
+    metavar="N",
+    help="Length of the run in tokens, e.g. 50M.",
 )
 @click.option(
     "--hours",
@@ -68,6 +76,8 @@ from murmura.protocols.ids import PeerID
 )
 @click.option(
     "--chat-template/--no-chat-template",
+    cls=GroupedOption,
+    heading="Model and machines",
     default=True,
     help="Without the template, each answer directly continues its prompt, as in code completion.",
 )
@@ -115,6 +125,8 @@ from murmura.protocols.ids import PeerID
 )
 @click.option(
     "--own-data",
+    cls=GroupedOption,
+    heading="Each member's own data",
     is_flag=True,
     help="Each member trains on its own data, which stays on its machine; see `murmura help own-data`.",
 )
@@ -137,6 +149,8 @@ from murmura.protocols.ids import PeerID
 )
 @click.option(
     "--guests",
+    cls=GroupedOption,
+    heading="Access",
     is_flag=True,
     help="Restrict the run to an allowlist owned by this machine's node; see `murmura admit`.",
 )

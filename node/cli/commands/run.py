@@ -94,9 +94,9 @@ _SETTINGS = {
         "tensorboard_dir": ("DIR", "Write metrics for TensorBoard to this directory."),
         "http_listen": (
             "[IP:]PORT",
-            "Serve metrics, health checks and the dashboard; IP defaults to loopback.",
+            "Serve metrics, health checks and the status page; IP defaults to loopback.",
         ),
-        "http_hosts": ("NAME", "Additional host name that the dashboard accepts."),
+        "http_hosts": ("NAME", "Additional host name that the status page accepts."),
         "transport_metrics_listen": (
             "PORT",
             "Serve the transport's own metrics on this loopback port.",

@@ -24,7 +24,9 @@ def test_it_prints_the_file_itself(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_without_a_topic_it_lists_them(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["help"]) == exit_codes.OK
-    assert "murmura help run-file            The run file\n" in capsys.readouterr().out
+    listing = capsys.readouterr().out
+    assert re.search(r"(?m)^murmura help run-file +The run file$", listing)
+    assert {row.split()[2] for row in listing.splitlines()} == {p.name for p in TOPICS.iterdir()}
 
 
 def test_it_knows_the_commands_and_says_what_it_does_not_know(

@@ -102,10 +102,7 @@ def test_it_says_which_step_failed(tmp_path: Path) -> None:
                     await refusal(stranger)
                     == "another peer answers there: its ID does not match the address"
                 )
-                assert (
-                    await refusal(address)
-                    == "it answers, but is not a Murmura node that gives its status"
-                )
+                assert await refusal(address) == "it responds, but does not serve a Murmura status"
                 await Service(node, "status", answer=answer, accept=refuse).start()
                 said = await refusal(address)
                 assert said == "it refuses (busy): too many\\n\\x1b[31mstrangers"

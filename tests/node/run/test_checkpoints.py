@@ -182,7 +182,7 @@ def test_a_folder_that_cannot_be_put_aside_is_said(tmp_path: Path) -> None:
         await offered(1)
         (tmp_path / "checkpoints-given-up").write_text("in the way")
         checkpoints.put_aside()
-        assert "cannot be put aside" in checkpoints.problem
+        assert "cannot be set aside" in checkpoints.problem
 
     with_checkpoints(tmp_path, body)
 

@@ -184,7 +184,7 @@ def test_another_model_is_told_what_differs_and_a_second_optimizer_what_to_do(
             murmura.Optimizer(swarm, first)
         with attach(first, swarm, model=model):
             other = make_model(2)
-            with pytest.raises(NodeError, match="has an optimizer already"):
+            with pytest.raises(NodeError, match="already has an optimizer"):
                 attach(torch.optim.SGD(other.parameters(), lr=0.1), swarm, model=other)
 
     play(tmp_path, run_of(model, murmura.DiLoCo()), body)

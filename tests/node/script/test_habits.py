@@ -67,7 +67,7 @@ def test_a_swarm_that_was_left_says_what_to_do(tmp_path: Path) -> None:
         assert swarm.open() is swarm
         sgd = torch.optim.SGD(model.parameters(), lr=0.05)
         attach(sgd, swarm, model=model).leave()
-        with pytest.raises(NodeError, match="this swarm was left"):
+        with pytest.raises(NodeError, match="this swarm has been closed"):
             attach(sgd, swarm, model=model)
 
     alone(tmp_path, body)

@@ -217,7 +217,7 @@ def test_a_base_in_four_bits_is_another_one_than_in_bfloat16() -> None:
         return trained(Loop(model, sgd(model))).spec
 
     assert spec(True) == spec(True)
-    assert "in 4 or 8 bits on one side alone" in difference(spec(True), spec(False))
+    assert "quantized on only one side" in difference(spec(True), spec(False))
 
 
 class FullyShardedDataParallel(nn.Sequential):
@@ -238,7 +238,7 @@ def test_what_is_sharded_or_keeps_a_second_copy_of_the_weights_is_refused_by_nam
     with pytest.raises(ConfigError, match=r"CopyingAdam cannot take part: it keeps a second copy"):
         attach(CopyingAdam(net.parameters()), model=net)
     copies = [nn.Parameter(p.detach().float()) for p in copy.deepcopy(net).parameters()]
-    with pytest.raises(ConfigError, match="keep a second copy of the weights cannot take part"):
+    with pytest.raises(ConfigError, match="keep a second copy of the weights are not supported"):
         attach(torch.optim.SGD(copies, lr=0.1), model=net)
     with pytest.raises(ConfigError, match="DeepSpeed"):
         attach(deepspeed_optimizer(net), model=net)

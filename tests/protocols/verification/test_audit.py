@@ -40,7 +40,7 @@ def test_false_work_is_found_and_every_member_can_prove_it() -> None:
     assert exchange_until_found(group)
     assert group.liars == {3}
     assert {proven.reason for proven in group.proven} == {
-        "did not compute what it gave to the others"
+        "submitted a result that it did not compute"
     }
 
 

@@ -35,7 +35,7 @@ def test_two_copies_have_one_hash_whatever_else_lies_beside(tmp_path: Path) -> N
 def test_weights_that_can_hold_code_are_refused_by_name(tmp_path: Path) -> None:
     folder = folder_with(tmp_path / "old")
     (folder / "pytorch_model.bin").write_bytes(b"")
-    with pytest.raises(DataError, match="can hold code"):
+    with pytest.raises(DataError, match="can contain code"):
         files_in(folder)
     (folder / "model.safetensors").write_bytes(b"x")
     assert "pytorch_model.bin" not in {file.name for file in files_in(folder)}

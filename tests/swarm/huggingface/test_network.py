@@ -160,7 +160,7 @@ def test_only_all_parameters_are_saved_and_no_file_is_replaced(tmp_path: Path) -
     (tmp_path / "file").write_text("mine")
     with pytest.raises(DataError, match="is a file"):
         save_folder(tmp_path / "file", model, parameters, {})
-    with pytest.raises(DataError, match="something else"):
+    with pytest.raises(DataError, match="contains other files"):
         save_folder(Path(model.folder), model, parameters, {})
     parameters.popitem()
     with pytest.raises(DataError, match="not the parameters"):

@@ -60,7 +60,7 @@ def test_what_is_frozen_must_be_the_same_in_any_precision() -> None:
     other = Net()
     with torch.no_grad():
         other.layers[3].weight.mul_(1.5)  # type: ignore[union-attr, operator]
-    assert "frozen weights beneath differ" in difference(ours, spec_of(other, freeze="layers"))
+    assert "frozen weights differ" in difference(ours, spec_of(other, freeze="layers"))
 
 
 def test_lines_stand_for_the_same_tensors() -> None:

@@ -54,7 +54,7 @@ def test_a_file_with_any_byte_changed_is_refused(path: Path) -> None:
 
 
 def test_a_vote_of_another_run_is_refused(path: Path) -> None:
-    with pytest.raises(FileRefusedError, match="of another run"):
+    with pytest.raises(FileRefusedError, match="belongs to another run"):
         read_vote(path, RunID(b"b" * 32))
 
 

@@ -100,19 +100,19 @@ def linked_manifest(checkpoint: Checkpoint) -> None:
 @pytest.mark.parametrize(
     ("damage", "reason"),
     [
-        (torn_manifest, "torn"),
+        (torn_manifest, "truncated or corrupt"),
         (linked_manifest, "link"),
         (lambda c: edit(c, format=2), "newer"),
         (lambda c: edit(c, run=str(OTHER_RUN)), "another run"),
-        (lambda c: edit(c, file="../../secret"), "another file"),
-        (lambda c: edit(c, file="/etc/passwd"), "another file"),
+        (lambda c: edit(c, file="../../secret"), "a file other than its own"),
+        (lambda c: edit(c, file="/etc/passwd"), "a file other than its own"),
         (lambda c: edit(c, part="stage/1"), "another part"),
         (lambda c: edit(c, version=8), "another part, epoch or version"),
         (lambda c: edit(c, version=10**6), "beyond the end"),
         (lambda c: edit(c, sha256="x"), "not a manifest"),
         (lambda c: edit(c, note="***"), "not a manifest"),
         (lambda c: edit(c, surprise=1), "not a manifest"),
-        (lambda c: c.manifest_file.write_text("[" * 100_000), "torn"),
+        (lambda c: c.manifest_file.write_text("[" * 100_000), "truncated or corrupt"),
         (lambda c: c.manifest_file.write_text("[]"), "not a manifest"),
     ],
 )

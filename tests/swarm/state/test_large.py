@@ -83,7 +83,7 @@ def test_a_mapped_checkpoint_is_validated(tmp_path, monkeypatch):
     mislabeled = dataclasses.replace(
         bad, manifest=dataclasses.replace(bad.manifest, tensors=listed)
     )
-    with pytest.raises(CheckpointRefusedError, match="other tensors"):
+    with pytest.raises(CheckpointRefusedError, match="does not have the tensors"):
         load_checkpoint(mislabeled, None)
 
 

@@ -41,7 +41,7 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
     found = [_accuracy_of(run, task, model) for model in models]
     tell({"doing": "training on all data in one process"})
     reference = _train(run, task, part=None, salt=b"reference")
-    tell({"doing": "training each part of the data alone"})
+    tell({"doing": "training on each partition alone"})
     alone = [_train(run, task, part=part, salt=b"alone") for part in range(task.partitions)]
     tell({"doing": "the same swarm without the correction, in virtual time"})
     plain_at, plain_final = _plain(run, task, events)

@@ -89,10 +89,10 @@ def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
     steps = plan.run.training.steps
     course = _Course(steps)
     with Watch(folder, screen, view(steps), NODE_FLAGS) as watch:
-        screen.say(f"start: {PEERS} nodes, each with a model of its own and a part of the data")
+        screen.say(f"start: {PEERS} nodes, each with its own model and a partition of the data")
         start_nodes(watch, plan.run_file, PEERS, role="trains")
         until_all_train(watch)
-        screen.say(f"training: {PEERS} peers, {plan.run.data.kind}, Dirichlet parts")
+        screen.say(f"training: {PEERS} peers, {plan.run.data.kind}, Dirichlet partitions")
         watch.until(course.seen(lambda cluster: cluster.mean_step >= plan.kill_at), what="training")
         victim = kill_last(watch, lambda victim: f"after {victim.step} batches")
         watch.until(course.seen(lambda cluster: cluster.mean_step >= plan.join_at), what="training")
