@@ -50,7 +50,7 @@ microbatches = 2
 """
 
 
-@click.command()
+@click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option(
     "--source", default="", help="What to install, such as a wheel (default: this commit)."

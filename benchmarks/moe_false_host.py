@@ -32,7 +32,7 @@ _START_S: Final = 180.0
 _LOOK_S: Final = 1.0
 
 
-@click.command()
+@click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
     """Measure, print, and exit 1 when nobody, or somebody else, is found."""

@@ -29,7 +29,7 @@ RANK: Final = 16
 AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.1}
 
 
-@click.command()
+@click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option(
     "--data",

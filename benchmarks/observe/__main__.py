@@ -1,9 +1,9 @@
 """Measure the overhead of monitoring a node. Takes about eight minutes.
 
-- Throughput: one node trains at full speed, while periods with monitoring (one scrape per second
-  and two open pages) alternate with periods without. The result is the median of ten pairs.
-- Memory and CPU time: two idle nodes, with and without HTTP. Training would drown the difference.
-- The status page in a browser, `murmura status`, and the files in deploy/.
+Throughput is measured on a node that trains at full speed. Periods with monitoring (one scrape per
+second and two open pages) alternate with periods without, and the median of ten pairs is reported.
+Memory and CPU time are measured on two idle nodes, with and without HTTP, because training would
+hide the difference. The status page, `murmura status` and the files in deploy/ are also checked.
 
 Exits with 1 if a bound is exceeded or could not be measured.
 """
@@ -64,7 +64,7 @@ evaluate_every = 0
 """
 
 
-@click.command()
+@click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
     """Measure, print, and exit 1 when a bound is broken."""

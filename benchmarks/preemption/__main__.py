@@ -50,7 +50,7 @@ PARTS: Final[dict[str, Callable[[Path, random.Random, Callable[[str], None]], di
 }
 
 
-@click.command()
+@click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option("--only", type=click.Choice(list(PARTS)), help="Run and check only this part.")
 @click.option(

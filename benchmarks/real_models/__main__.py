@@ -1,7 +1,7 @@
 """Compare real daemons with one process on a published model. Takes up to 15 minutes on two cores.
 
-- `pipeline`: three stages, compared with the same batches in one process.
-- `collective`: the whole model on two nodes. `adapters`: the same with LoRA.
+`pipeline` compares three stages with the same batches in one process. `collective` trains the whole
+model on two nodes, and `adapters` does the same with LoRA.
 
 The text is Murmura's own source, which is newer than the model. `murmura plan` forecasts the same
 runs. Exits with 1 if a bound is exceeded.
@@ -37,7 +37,7 @@ AT_MOST: Final = {"loss_difference": 1e-3, "parameter_difference": 1e-4}
 RATIO_MIN: Final = 0.85
 
 
-@click.command()
+@click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option(
     "--model",

@@ -13,8 +13,8 @@ def part_spans(
     """Split a vector so that all members finish together. A slow member's shard may be empty.
 
     In a group of n, a member with a share f sends and receives (1 - f) + (n - 1) f of the vector:
-    its values of the other shards, and the others' values of its own. At bandwidth b this takes (1
-    + (n - 2) f) / b. The shares make that time equal for all members whose share is not 0.
+    its values of the other shards, and the others' values of its own. At bandwidth b this takes
+    (1 + (n - 2) f) / b. The shares make that time equal for all members whose share is not 0.
 
     Args:
       bandwidths: bytes per second, by member. If any is 0 (unknown), the shards are equal.
