@@ -1,12 +1,11 @@
-"""What it costs a node to be looked at: `python -m benchmarks.observe --json`. About eight minutes.
+"""Measure the overhead of monitoring a node. Takes about eight minutes.
 
-- One node is a whole run and trains flat out, with its port open; windows in which somebody looks (a scrape a second and
-  two open pages) alternate with windows in which nobody does. Their microbatches say what is kept, the median of ten pairs.
-- Two nodes idle, one with a port and one without: memory; and the processor time that looking adds, in seconds a second.
-  On a node that trains it would be lost in the noise of training.
-- The page in a browser, `murmura status`, and what is in deploy/.
+Throughput is measured on a node that trains at full speed. Periods with monitoring (one scrape per
+second and two open pages) alternate with periods without, and the median of ten pairs is reported.
+Memory and CPU time are measured on two idle nodes, with and without HTTP, because training would
+hide the difference. The status page, `murmura status` and the files in deploy/ are also checked.
 
-Exit 1 when a bound is broken, or could not be measured.
+Exits with 1 if a bound is exceeded or could not be measured.
 """
 
 from __future__ import annotations
@@ -65,8 +64,8 @@ evaluate_every = 0
 """
 
 
-@click.command()
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
+@click.command(help=__doc__)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
     # A short path: a unix socket's has at most 107 bytes.
