@@ -100,7 +100,9 @@ INFO: Final = ModeInfo(
             counts=True,
             help="Spot checks of expert outputs.",
         ),
-        Metric(key="hosts_found_false", counts=True, help="Hosts whose experts answered wrongly."),
+        Metric(
+            key="hosts_found_false", counts=True, help="Hosts whose experts returned wrong outputs."
+        ),
         Metric(key="steps_failed", counts=True, help="Abandoned batches."),
         Metric(
             key="experts_missing",
@@ -110,7 +112,7 @@ INFO: Final = ModeInfo(
         Metric(
             key="gradients_missing", counts=True, help="Gradients that an expert did not accept."
         ),
-        Metric(key="calls", counts=True, help="Calls of experts."),
+        Metric(key="calls", counts=True, help="Expert calls."),
         Metric(key="calls_absent", counts=True, help="Unanswered expert calls."),
         Metric(key="calls_hedged", counts=True, help="Hedged expert calls."),
         *_percentiles("call", "Latency of an expert call."),

@@ -90,8 +90,6 @@ def main_path() -> Texts:
     for package in ("protocols", "swarm"):
         for name in ("averaging", "collective", "learner"):
             for path in (ROOT / package / name).glob("*.py"):
-                if path.name in ("census.py", "load.py"):  # not part of a round
-                    continue
                 found = re.findall(r'(?s)""".*?"""|# [^\n]*', path.read_text("utf-8"))
                 yield from ((str(path.relative_to(ROOT)), re.sub(ARGUMENT, "", t)) for t in found)
 

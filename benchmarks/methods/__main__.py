@@ -15,12 +15,13 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.methods import crowd, one_byte
+from benchmarks.methods import crowd, fine_tuning, one_byte
 from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed
 from murmura.node.host.limits import processor
 
 _DEFAULT_PARTS: Final = ("comparison", "one_byte")
+_PARTS: Final = (*_DEFAULT_PARTS, "fine_tuning", "crowd")
 
 
 def main() -> int:
@@ -28,6 +29,7 @@ def main() -> int:
     parts: dict[str, Callable[[], tuple[dict[str, Any], dict[str, bool]]]] = {
         "comparison": lambda: _compare(options),
         "one_byte": lambda: one_byte.figures(options.data, options.steps),
+        "fine_tuning": lambda: _fine_tune(options),
         "crowd": lambda: crowd.figures(options.data, options.peers),
     }
     report: dict[str, Any] = {}
@@ -47,11 +49,11 @@ def main() -> int:
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.methods", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print the JSON object on one line")
-    parser.add_argument("--part", choices=(*_DEFAULT_PARTS, "crowd"), help="run only this part")
+    parser.add_argument("--part", choices=_PARTS, help="run only this part")
     parser.add_argument(
         "--all",
         action="store_true",
-        help="tune more, measure on three other seeds, and add the crowd",
+        help="tune more, measure on three other seeds, and run every part",
     )
     parser.add_argument("--plots", type=Path, metavar="DIR", help="write methods.svg here")
     parser.add_argument("--data", type=Path, default=SHAKESPEARE, help="a text of at least 1 MB")
@@ -68,9 +70,17 @@ def _options() -> argparse.Namespace:
 
 def _compare(options: argparse.Namespace) -> tuple[dict[str, Any], dict[str, bool]]:
     run = parsed(new_file(options.data, SMALL, tokens=options.tokens))
-    cores = len(os.sched_getaffinity(0))
-    with ProcessPoolExecutor(cores, multiprocessing.get_context("spawn")) as pool:
+    with _pool() as pool:
         return Comparison(pool, run, THOROUGH if options.all else QUICK).figures()
+
+
+def _fine_tune(options: argparse.Namespace) -> tuple[dict[str, Any], dict[str, bool]]:
+    with _pool() as pool:
+        return fine_tuning.figures(pool, options.data)
+
+
+def _pool() -> ProcessPoolExecutor:
+    return ProcessPoolExecutor(len(os.sched_getaffinity(0)), multiprocessing.get_context("spawn"))
 
 
 if __name__ == "__main__":

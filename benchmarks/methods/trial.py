@@ -39,24 +39,26 @@ class Outcome:
     """Per peer, with all protocol messages."""
 
 
-def train(run: RunSpec, method: str, upload_bytes_s: float | None, tuning: Tuning) -> Outcome:
+def train(
+    run: RunSpec, method: str, upload_bytes_s: float | None, tuning: Tuning, peers: int = PEERS
+) -> Outcome:
     torch.set_num_threads(1)
     if method in PLUGINS:
         load_example(f"{method}_method")
 
     async def script(swarm: Swarm) -> Outcome:
-        nodes = await swarm.add(dict.fromkeys(range(PEERS), Machine(upload_bytes_s=upload_bytes_s)))
+        nodes = await swarm.add(dict.fromkeys(range(peers), Machine(upload_bytes_s=upload_bytes_s)))
         await swarm.until(lambda: any(node.peer.finished for node in nodes))
         first = next(node for node in nodes if node.peer.finished)
         return Outcome(
             loss=round(first.loss, 4),
             seconds=trio.current_time(),
             rounds=first.peer.core.rounds,
-            bytes_up=sum(node.rates.sent_bytes for node in nodes) // PEERS,
-            bytes_down=sum(node.rates.received_bytes for node in nodes) // PEERS,
+            bytes_up=sum(node.rates.sent_bytes for node in nodes) // peers,
+            bytes_down=sum(node.rates.received_bytes for node in nodes) // peers,
         )
 
-    table = replace(run.table, method=method, codec="e3m0", peers_to_start=PEERS)
+    table = replace(run.table, method=method, codec="e3m0", peers_to_start=peers)
     with _tuned(tuning):
         return simulate(
             replace(run, table=table, training=replace(run.training, evaluate_every=0)), script

@@ -9,7 +9,15 @@ from typing import Any, Final
 
 from benchmarks.scaling.baseline import BY_SAMPLES, Baseline, in_threads, length_to_reach
 from benchmarks.scaling.daemons import time_daemons
-from benchmarks.scaling.runs import LARGER, LORA, SMALL, earlier_defaults, edited, new_file, parsed
+from benchmarks.scaling.runs import (
+    LARGER,
+    SMALL,
+    earlier_defaults,
+    edited,
+    lora_file,
+    new_file,
+    parsed,
+)
 from benchmarks.scaling.swarm import Outcome
 from benchmarks.scaling.trials import Trials
 from murmura.protocols.collective.recipe import Cost
@@ -20,8 +28,6 @@ _LATENCY_S: Final = 0.05
 _CURVE_POINTS: Final = 10
 _LARGER_TOKENS: Final = 6_600_000
 """The shortest run for which `murmura new` chooses the larger model."""
-_LORA_MODEL: Final = "distilbert/distilgpt2"
-_LORA_TOKENS: Final = 384 * 32
 _RATES: Final = {
     "small": {4: 0.015, 8: 0.022, 16: 0.033},
     "larger": {8: 0.016},
@@ -84,10 +90,7 @@ class Figures:
         return _speedup(name, baseline, self._trials.train(run, (cost,) * 4, link_s), cost)
 
     def lora(self) -> dict[str, Any]:
-        from murmura.swarm.huggingface.hub import download
-
-        model = str(download(_LORA_MODEL))
-        file = new_file(self._data, LORA, model=model, rank=16, context=32, tokens=_LORA_TOKENS)
+        file = lora_file(self._data)
         baseline = self._baseline("lora", file)
         outcome = self._trials.train(baseline.run, (BY_SAMPLES,) * 4)
         return _speedup("4_lora", baseline, outcome) | {"lora_rates": baseline.rates}

@@ -17,13 +17,22 @@ SHAKESPEARE: Final = Path(__file__).resolve().parents[3] / "shared/data/shakespe
 PYTHON_SOURCE: Final = Path(sysconfig.get_path("stdlib"), "[a-h]*.py")
 SMALL: Final = {"layers": 2, "width": 64, "heads": 2, "evaluation_samples": 416}
 LARGER: Final = {"layers": 3, "width": 128, "heads": 4, "evaluation_samples": 416}
-LORA: Final = {"evaluation_samples": 64}
+_LORA_MODEL: Final = "distilbert/distilgpt2"
+_LORA_TOKENS: Final = 384 * 32
 
 
 def new_file(data: Path, keys: dict[str, int], **choices: Any) -> str:
     """Return what `murmura new` writes, with a fixed model size and a larger evaluation."""
     text = create_run_file(str(data.absolute()), Choices(name="scaling", **choices), lambda _: None)
     return edited(text, **keys)
+
+
+def lora_file(data: Path) -> str:
+    """Return the file of a short LoRA run. Downloads its base model."""
+    from murmura.swarm.huggingface.hub import download
+
+    choices = {"model": str(download(_LORA_MODEL)), "rank": 16, "context": 32}
+    return new_file(data, {"evaluation_samples": 64}, tokens=_LORA_TOKENS, **choices)
 
 
 def edited(text: str, **keys: float) -> str:

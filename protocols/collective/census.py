@@ -25,7 +25,7 @@ class Census:
         self.active: set[PeerID] = set()
         """The peers that reported a step: members of the group, and holders of the final model."""
         self._unasked: list[PeerID] | None = None
-        """None unless a census is under way."""
+        """None except during a census."""
         self._unanswered: set[PeerID] = set()
         self._is_wanted = False
         self._poll_at_s = self._allowed_at_s = self._timeout_at_s = 0.0

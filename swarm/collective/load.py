@@ -15,7 +15,7 @@ from murmura.swarm.whole_model.forecast import trained_numbers
 _BYTES_PER_PARAMETER: Final = {
     "float32": (4.0, 4.0), "float16": (2.0, 2.0), "bfloat16": (2.0, 2.0), "int8": (1.0, 1.0), "e3m0": (0.5, 1.0),
 }  # fmt: skip
-"""Of a proposal sent to the shard's owner, and of the mean sent back."""
+"""By codec: for a proposal sent to the shard's owner, and for the mean sent back."""
 _SIGN_BYTES: Final = 1 / 8 + 2 / 256
 _EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.9}
 """What a sample teaches, by method (docs/results.md). Lion measured above 1, but on one small model."""
