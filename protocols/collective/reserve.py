@@ -41,6 +41,8 @@ _INVITED_ROUNDS: Final = 3
 class SampledCollective(AdaptiveCollective):
     def __init__(self, *args: Any, **options: Any) -> None:
         self._everybody: tuple[PeerID, ...] = ()
+        self._failed_s: dict[PeerID, float] = {}
+        """When peers last failed to answer. The directory names a dead peer for minutes."""
         self._is_asleep = self._has_slept = False
         super().__init__(*args, **options)
         self._census = Census(self._rng)
@@ -93,14 +95,18 @@ class SampledCollective(AdaptiveCollective):
             case ContactsFound(now_s, peers):
                 was_crowded, others = self._is_crowded, sorted(set(peers) - {self._own})
                 self._everybody = tuple(p for p in others if not self._stopping.has_gone(now_s, p))
+                self._failed_s = {p: self._failed_s[p] for p in others if p in self._failed_s}
                 if self._is_crowded:
                     if not was_crowded:
                         self._became_crowded(now_s)
                     return ()
                 self._is_asleep, self._contacts_for = False, None
-            case StatusAnswered(now_s, peer, status) if self._is_asleep:
-                self._polled(now_s, peer, status)
-            case StatusFailed(_, peer):
+            case StatusAnswered(now_s, peer, status):
+                self._failed_s.pop(peer, None)
+                if self._is_asleep:
+                    self._polled(now_s, peer, status)
+            case StatusFailed(now_s, peer):
+                self._failed_s[peer], self._contacts_for = now_s, None
                 self._census.answered(peer, is_active=False)
         return super()._take(event)
 
@@ -163,9 +169,10 @@ class SampledCollective(AdaptiveCollective):
         if not self._has_seat:
             chosen |= self._census.active.intersection(peers) | known.intersection(peers)
             return tuple(sorted(chosen))
-        # Earlier contacts come first. A member that was cut off then still hears the others.
+        # Unreachable peers come last, and earlier contacts first: a member that has missed a round
+        # then still hears the others.
         rest = [peer for peer in peers if peer not in chosen and (seats or peer in known)]
-        rest.sort(key=lambda peer: (peer not in known, member_name(peer)))
+        rest.sort(key=lambda p: (self._failed_s.get(p, -math.inf), p not in known, member_name(p)))
         return tuple(sorted((*chosen, *rest[: max(0, self._spec.group_max - 1 - len(chosen))])))
 
     # --- entering a round ---

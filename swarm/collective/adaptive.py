@@ -66,7 +66,7 @@ class AdaptivePeer(CollectivePeer):
                 role="standby",
                 samples_per_second=None,
                 resting=True,
-                waiting_for="a seat in the group (in reserve: the run has more peers than `group_max`)",
+                waiting_for="a seat in the group (on standby: the run has more peers than `group_max`)",
             )
         if until := core.standby_until:
             what = "the final model" if until >= core.budget.steps else f"step {until:,}"

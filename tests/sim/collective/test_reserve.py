@@ -6,6 +6,8 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus, RoundBegins
+from murmura.protocols.collective.plan import member_name
+from murmura.protocols.collective.progress import CHECK_S
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import Received
@@ -56,6 +58,19 @@ def test_vacant_seats_are_filled_until_no_first_member_is_left():
         world.run(world.now_s + 50)
         assert len(seated(world)) == SEATS
     assert finish(world) < 1.3 * STEPS / SEATS
+
+
+@pytest.mark.parametrize("dead_in_reserve", [0, 2])
+def test_a_seat_is_filled_while_the_directory_still_names_dead_peers(dead_in_reserve):
+    world = crowded()
+    world.run(60)
+    members = seated(world)
+    reserve = sorted(set(range(PEERS)) - set(members), key=lambda n: member_name(peer(n)))
+    for number in (members[0], *reserve[:dead_in_reserve]):
+        world.nodes[peer(number)].alive = False
+    world.run(world.now_s + 50 + CHECK_S * (1 + dead_in_reserve))
+    assert len(seated(world)) == SEATS
+    finish(world)
 
 
 def test_the_reserve_waits_for_a_member_instead_of_starting_again():
