@@ -116,7 +116,7 @@ class RemoteMixtureOfExperts(nn.Module):
     def forward(self, x: Tensor) -> Tensor:
         """Map (..., C) to (..., C). Raises TooFewExpertsError."""
         rows = x.reshape(-1, x.shape[-1])  # (R, C)
-        groups, size = self._groups(x, rows)  # (G, C); R = G * size
+        groups, size = routed_groups(x, rows, self.route)  # (G, C); R = G * size
         coordinates = self.gate(groups)  # (G, S_i) for each i
         scores, uids = self._scores(coordinates)  # (G, N)
         # Calls stay on the CPU, also in the graph. Autograd has one thread per GPU: if it waited
@@ -138,12 +138,6 @@ class RemoteMixtureOfExperts(nn.Module):
             y = self._outputs(sent, calls)
             self.competition_loss = torch.zeros_like(self.balance)
         return _combine(sent, calls, y, weights).to(x).view(x.shape)
-
-    def _groups(self, x: Tensor, rows: Tensor) -> tuple[Tensor, int]:
-        if self.route == "token" or x.dim() < 3:
-            return rows, 1
-        means = x.flatten(1, -2).mean(dim=1)  # (samples, C)
-        return means, len(rows) // len(means)
 
     def _scores(self, coordinates: Sequence[Tensor]) -> tuple[Tensor, Sequence[ExpertUID]]:
         """Return the scores of the experts that are looked at, with noise in training, and set `balance`."""
@@ -243,6 +237,14 @@ class RemoteMixtureOfExperts(nn.Module):
         hook = torch.empty((), requires_grad=True)
         y: Tensor = _Outputs.apply(rows, hook, self._network, calls, self.stats)  # type: ignore[no-untyped-call]
         return y
+
+
+def routed_groups(x: Tensor, rows: Tensor, route: Literal["token", "sample"]) -> tuple[Tensor, int]:
+    """Return the gate's input for each group, (G, C), and the number of rows in a group."""
+    if route == "token" or x.dim() < 3:
+        return rows, 1
+    means = x.flatten(1, -2).mean(dim=1)  # (samples, C)
+    return means, len(rows) // len(means)
 
 
 def _best_untried(scores: Tensor, tried: Tensor, wanting: Tensor, count: int) -> Tensor:

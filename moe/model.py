@@ -17,7 +17,7 @@ from torch import Tensor, nn
 from murmura.moe.competition import Competition, Contest, Responses
 from murmura.moe.gate import balance_loss, expert_scores, gate_class
 from murmura.moe.info import EXPERT_PREFIX
-from murmura.moe.layer import RemoteMixtureOfExperts
+from murmura.moe.layer import RemoteMixtureOfExperts, routed_groups
 from murmura.moe.network import ExpertNetwork
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
@@ -38,7 +38,7 @@ class FeedForward(nn.Module):
         self.down = nn.Linear(hidden, width, bias=False)
 
     def forward(self, x: Tensor) -> Tensor:
-        """Map (R, C) to (R, C)."""
+        """Map (..., C) to (..., C)."""
         return cast("Tensor", self.down(F.gelu(self.up(x))))
 
 
@@ -128,14 +128,12 @@ def auxiliary_loss(stage: nn.Module, spec: MoeSpec) -> Tensor:
 
 
 class LocalMixture(nn.Module):
-    """What RemoteMixtureOfExperts computes when every expert answers, in one process. Routes tokens only."""
+    """What RemoteMixtureOfExperts computes when every expert answers, in one process."""
 
     def __init__(
         self, grid: Grid, experts: dict[ExpertUID, FeedForward], width: int, spec: MoeSpec
     ) -> None:
         super().__init__()
-        if spec.route != "token":
-            raise ValueError("a model with moe.route = 'sample' cannot run in a single process")
         self.gate = gate_class(spec.router, spec.scores)(width, grid.sizes, noise=spec.noise)
         self.competition = (
             Competition(spec.compete_share, spec.compete_challengers)
@@ -143,6 +141,7 @@ class LocalMixture(nn.Module):
             else None
         )
         self.k = spec.k
+        self.route = spec.route
         self.experts = nn.ModuleDict(
             {str(uid).replace(".", "-"): module for uid, module in experts.items()}
         )
@@ -153,13 +152,15 @@ class LocalMixture(nn.Module):
     def forward(self, x: Tensor) -> Tensor:
         """Map (..., C) to (..., C)."""
         rows = x.reshape(-1, x.shape[-1])  # (R, C)
-        coordinates = self.gate(rows)
-        scores = expert_scores(coordinates, self.places)  # (R, N)
+        groups, size = routed_groups(x, rows, self.route)  # (G, C)
+        rows = rows.view(len(groups), size, x.shape[-1])  # (G, size, C)
+        coordinates = self.gate(groups)
+        scores = expert_scores(coordinates, self.places)  # (G, N)
         best = scores.topk(self.k, dim=1).indices
         self.balance = balance_loss(scores, best)
         self.competition_loss = torch.zeros_like(self.balance)
         chosen = torch.zeros_like(scores, dtype=torch.bool).scatter(1, best, True)
-        weights = self.gate.weights(coordinates, scores, chosen, self.k)  # (R, N)
+        weights = self.gate.weights(coordinates, scores, chosen, self.k)  # (G, N)
         candidates = torch.zeros_like(chosen)
         if self.competition is not None and self.training and torch.is_grad_enabled():
             candidates = self.competition.sample(scores.detach(), self.k, self.gate.generator)
@@ -172,13 +173,13 @@ class LocalMixture(nn.Module):
         else:
             used = self._respond(rows, chosen)
         weighted = weights[used.groups, used.columns, None] * used.y
-        return torch.zeros_like(rows).index_add(0, used.groups, weighted).view(x.shape)
+        return torch.zeros_like(rows).flatten(1).index_add(0, used.groups, weighted).view(x.shape)
 
     def _respond(self, rows: Tensor, asked: Tensor) -> Responses:
-        """Run each expert on the rows that `asked` (R, N) marks. Without rows, its gradient is 0."""
+        """Run each expert on the groups that `asked` (G, N) marks. Without any, its gradient is 0."""
         columns, groups = asked.T.nonzero(as_tuple=True)
         y = [expert(rows[asked[:, column]]) for column, expert in enumerate(self.experts.values())]
-        return Responses(groups, columns, torch.cat(y))
+        return Responses(groups, columns, torch.cat(y).flatten(1))
 
 
 def expert_parameter(uid: ExpertUID, name: str) -> str:

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.trio
 MODEL = ByteTransformerSpec(layers=2, width=8, heads=2, context=8)
 
 
+@pytest.mark.parametrize("route", ["token", "sample"])
 @pytest.mark.parametrize(
     "table",
     [
@@ -34,9 +35,11 @@ MODEL = ByteTransformerSpec(layers=2, width=8, heads=2, context=8)
     ],
 )
 def test_remote_and_local_transformers_have_equal_losses_and_gradients(
-    table: dict[str, Any],
+    table: dict[str, Any], route: Any
 ) -> None:
-    spec = MoeSpec(grid=(2, 2), hidden=8, noise=0.0, balance=1.0, compete_weight=1.0, **table)
+    spec = MoeSpec(
+        grid=(2, 2), hidden=8, noise=0.0, balance=1.0, compete_weight=1.0, route=route, **table
+    )
 
     async def main() -> None:
         async with nodes(3) as (_, made):

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 import torch
 from safetensors.torch import load_file
 
+import murmura
 from murmura.moe.model import build_local
 from murmura.node.errors import NodeError
-from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.moe.settings import MoeSpec, Router
 from murmura.protocols.run import (
     ByteTransformerSpec,
     RunSpec,
@@ -41,18 +42,28 @@ def test_another_router_is_hashed_and_reaches_other_peers(router: str) -> None:
     assert run_from_canonical_bytes_untrusted(run.canonical_bytes(), run.run_id) == run
 
 
-@pytest.mark.parametrize(("router", "k"), [("x-moe", 1), ("x-moe", 2), ("compete", 2)])
+@pytest.mark.parametrize("route", ["token", "sample"])
+@pytest.mark.parametrize(
+    ("router", "scores", "k"),
+    [
+        *((router, "product", 2) for router in get_args(Router)),
+        pytest.param("top-k", "cosine", 2, marks=pytest.mark.slow),
+        pytest.param("compete", "cosine", 2, marks=pytest.mark.slow),
+        ("x-moe", "product", 1),
+    ],
+)
 def test_both_exports_have_the_loss_of_the_trained_model(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, router: str, k: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, router: str, scores: str, k: int, route: str
 ) -> None:
-    table = TABLE.replace("k = 2", f'k = {k}\nrouter = "{router}"')
-    monkeypatch.setitem(final.TABLES, "moe", table)
+    keys = f'k = {k}\nrouter = "{router}"\nscores = "{scores}"\nroute = "{route}"'
+    monkeypatch.setitem(final.TABLES, "moe", TABLE.replace("k = 2", keys))
     status = final.finish(tmp_path, "moe")
     assert final.export(tmp_path) == 0
     final.assert_equals_live(tmp_path)
     assert final.measured_loss(tmp_path) == pytest.approx(status["held_out_loss"], abs=1e-4)
+    assert murmura.load_model(tmp_path / "offline").generate("1 2", length=4).startswith("1 2")
     model = ByteTransformerSpec(layers=2, width=16, heads=2, context=16)
-    spec = run_with(grid=[2, 2], hidden=16, router=router).settings(MoeSpec)
+    spec = run_with(grid=[2, 2], hidden=16, router=router, scores=scores).settings(MoeSpec)
     trained = load_file(tmp_path / "live")
     for name, initial in build_local(model, spec, 0).named_parameters():
         assert ".gate." not in name or not torch.equal(trained[name], initial), name
