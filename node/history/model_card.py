@@ -14,14 +14,15 @@ from murmura.node.host.files import write_atomically
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.shown import shown
-from murmura.swarm.huggingface.hub import name_of
+from murmura.swarm.huggingface.hub import base_name_of
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"
 _ADAPTER_CONFIG: Final = "adapter_config.json"
 _BASE_FROM_PEERS: Final = (
     "these adapters refer to the base model in this node's state directory: to use the model"
-    " elsewhere, or after deleting the run, export it with `murmura export PATH --merged`"
+    " elsewhere, or after deleting the run, export it with `murmura export PATH --merged`, or get"
+    " the base model from the Hub with `hf download NAME` and export again"
 )
 
 
@@ -45,11 +46,11 @@ def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...
 
 
 def _base_model(run: RunSpec) -> dict[str, str]:
-    """A run identifies its base model by hash, so a copy from peers has no name."""
+    """A run identifies its base model by hash, so a copy from peers may have no name."""
     if not isinstance(run.model, HuggingFaceSpec):
         return {}
     folder, digest = Path(run.model.folder).resolve(), run.model.sha256
-    hub_name = name_of(folder) or ""
+    hub_name = base_name_of(run.model) or ""
     name = hub_name or ("" if folder.stem == digest else folder.name)
     return {"base_hub_name": hub_name, "base_name": name, "base_sha256": digest}
 

@@ -24,7 +24,7 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import untie
 from murmura.swarm.huggingface.folder import read_json
-from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
+from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.files import replacing, write_all
@@ -149,15 +149,15 @@ class Merger:
 
 
 @offline()
-def save_adapters(path: Path, source: Path, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> None:
+def save_adapters(path: Path, base: str, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> None:
     """Write the two files that `PeftModel.from_pretrained` reads. Raises OSError.
 
     Args:
-      source: the folder of the model beneath.
+      base: the base model's Hub name or absolute path.
       adapters: under the names that a network has for them.
     """
     config = _config(lora).to_dict() | {
-        "base_model_name_or_path": name_of(source) or str(source.resolve()),
+        "base_model_name_or_path": base,
         "inference_mode": True,
         "target_modules": list(lora.targets),
     }

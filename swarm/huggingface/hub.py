@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.extra import needs_extra
-from murmura.swarm.huggingface.folder import FILES, GGUF_SUFFIX, TOKENIZER_EXTRAS
+from murmura.swarm.huggingface.folder import (
+    CONFIG,
+    FILES,
+    GGUF_SUFFIX,
+    TOKENIZER_EXTRAS,
+    check_files,
+)
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 
@@ -52,6 +60,32 @@ def name_of(folder: Path) -> str | None:
     return (
         name.replace("--", "/", 1) if (kind, held.parent.name) == ("models", "snapshots") else None
     )
+
+
+def base_name_of(model: HuggingFaceSpec) -> str | None:
+    """Return the Hub name of a run's base model, if this machine can verify it. May hash the model.
+
+    A run has only the model's hash, and a name from a peer could refer to any repository. So a copy
+    from peers is named after the model with the same hash in the local Hub cache.
+    """
+    folder = Path(model.folder).resolve()
+    if folder.stem != model.sha256:
+        return name_of(folder)
+    for repository in sorted(_cache().glob("models--*")):
+        with suppress(OSError, DataError):
+            revision = (repository / "refs" / "main").read_text("utf-8", "replace")
+            snapshot = repository / "snapshots" / revision
+            if (snapshot / CONFIG).read_bytes() == (folder / CONFIG).read_bytes():
+                check_files(snapshot, model.sha256, model.files)
+                return name_of(snapshot)
+    return None
+
+
+@needs_extra()
+def _cache() -> Path:
+    from huggingface_hub import constants
+
+    return Path(constants.HF_HUB_CACHE)
 
 
 @needs_extra()

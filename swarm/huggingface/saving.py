@@ -32,6 +32,7 @@ from murmura.swarm.huggingface.folder import (
     small_files_among,
     weight_files,
 )
+from murmura.swarm.huggingface.hub import base_name_of
 from murmura.swarm.huggingface.network import PREFIX
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.precision import check_dtype, converted, stored_dtype
@@ -102,7 +103,7 @@ def save_folder(
         named = {name.removeprefix(PREFIX): converted(t, dtype) for name, t in parameters.items()}
         path.mkdir(parents=True, exist_ok=True)
         _write_json(path / ABOUT, told)
-        save_adapters(path, source, model.lora, named)
+        save_adapters(path, base_name_of(model) or str(source.resolve()), model.lora, named)
     else:
         write_shards(path, trained, dtype)
         _write_json(path / ABOUT, told)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import shutil
 from pathlib import Path
 
 import pytest
 import torch
 
+from murmura.node.history.model_card import write_credits
 from murmura.protocols.run import HuggingFaceSpec, OptimizerSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
@@ -63,6 +65,41 @@ def test_adapters_are_trained_and_read_by_others(tmp_path: Path) -> None:
     assert texts[0] == texts[1] != open_folder(folder).generate("Dear friend,", length=60, temperature=0.0)  # fmt: skip
     with pytest.raises(DataError, match="another form"):
         save_folder(tmp_path / "whole", spec_of(run), learned, ABOUT)
+
+
+def test_a_base_model_from_peers_gets_the_name_of_an_identical_one_in_the_hub_cache(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    peft = pytest.importorskip("peft")
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path / "hub"))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+    folder, path = make_folder(tmp_path / "model"), tmp_path / "adapters"
+    folder = folder.rename(tmp_path / describe(folder)[0].sha256)
+    run = run_with(folder, write_letters(tmp_path / "letters"), rank=2)
+    module = build_stage(spec_of(run), 1, 0, 0)
+    adapters = {name: p for name, p in module.named_parameters() if p.requires_grad}
+
+    def cache(name: str) -> Path:
+        repository, revision = tmp_path / "hub" / f"models--acme--{name}", "1" * 40
+        (repository / "refs").mkdir(parents=True)
+        (repository / "refs" / "main").write_text(revision)
+        return shutil.copytree(folder, repository / "snapshots" / revision)
+
+    def export() -> tuple[str, int]:
+        save_folder(path, spec_of(run), adapters, ABOUT)
+        base = json.loads((path / ADAPTER_CONFIG).read_text())["base_model_name_or_path"]
+        return base, len(write_credits(path, run, 1, ()))
+
+    other = cache("other") / "model.safetensors"
+    other.write_bytes(other.read_bytes()[:-4] + bytes(4))
+    assert export() == (str(folder), 1)
+    cache("same")
+    assert export() == ("acme/same", 0)
+    shutil.rmtree(folder)
+    with torch.no_grad():
+        loaded = peft.AutoPeftModelForCausalLM.from_pretrained(path)
+        torch.testing.assert_close(loaded(input_ids=TOKENS).logits, module(TOKENS))
+    open_folder(path)
 
 
 def faster(optimizer: OptimizerSpec) -> OptimizerSpec:
