@@ -248,3 +248,7 @@ class RemembersJudges(Protocol):
 
 class ExportRefusedError(Exception):
     """There is nothing to export just now; the text says why."""
+
+
+class StageMissingError(ExportRefusedError):
+    """No member supplied a stage of the model."""

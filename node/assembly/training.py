@@ -59,6 +59,7 @@ from murmura.swarm.mode import (
     Progress,
     RemembersJudges,
     RunContext,
+    StageMissingError,
 )
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
@@ -376,12 +377,14 @@ class TrainingService:
             else:
                 warnings += progress.warnings
             return facts | {"warnings": [*warnings, *progress.problems]}
-        except ExportRefusedError as error:
+        except StageMissingError as error:
             raise NodeError(
                 str(error),
                 "try again in a moment; if a member has left, restart it, or stop this node and add"
                 " a copy of that member's state directory with `murmura export PATH --also DIR`",
             ) from error
+        except ExportRefusedError as error:
+            raise NodeError(str(error), "try again in a moment") from error
         except CheckpointRefusedError as error:
             raise NodeError(
                 f"the checkpoint cannot be read: {error}",

@@ -28,7 +28,7 @@ from murmura.swarm.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.generation.client import GenerationClient
 from murmura.swarm.generation.samples import Samples
-from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext, StageMissingError
 from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
 from murmura.swarm.pipeline.data import microbatches_over
 from murmura.swarm.pipeline.export import export_best, export_run
@@ -343,7 +343,7 @@ class PipelineMode:
                 return await export_best(peer, resources, store, path, merge=merge, dtype=dtype)
             return await export_run(peer, resources, path, merge=merge, dtype=dtype)
         except FetchError as error:
-            raise ExportRefusedError(f"nothing was written to {path}: {error}") from error
+            raise StageMissingError(f"nothing was written to {path}: {error}") from error
 
     # --- pieces ---
 

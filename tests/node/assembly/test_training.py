@@ -86,6 +86,23 @@ def test_a_node_that_leaves_with_the_only_copy_of_a_stage_says_that_it_is_asked_
     virtual_time.run(main)
 
 
+def test_only_a_missing_stage_gets_the_hint_about_departed_members(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with open_world(tmp_path) as world, trio.open_nursery() as nursery:
+            run_file = write_right_run(tmp_path, stages=2)
+            service = await start(await world.node(run=str(run_file), threads=1, nice=0), nursery)
+            with pytest.raises(NodeError, match="has not started training") as refused:
+                await service.export(tmp_path / "model", {})
+            assert "member" not in refused.value.hint
+            await until(service, lambda status: status.get("member"))
+            with pytest.raises(NodeError, match=r"stage \d") as refused:
+                await service.export(tmp_path / "model", {})
+            assert "--also DIR" in refused.value.hint
+            nursery.cancel_scope.cancel()
+
+    virtual_time.run(main)
+
+
 def test_one_who_joins_learns_that_there_is_no_such_stage_and_hosts_none(
     tmp_path: Path,
 ) -> None:
