@@ -6,6 +6,7 @@ Letters: R rows, C width, S_i size of dimension i, N experts looked at.
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Final, get_args
 
@@ -18,7 +19,7 @@ from murmura.protocols.moe.settings import COSINE_WIDTH, Router, Scores
 _TEMPERATURE: Final = 0.3
 
 
-class Gate(nn.Module):
+class Gate(nn.Module, ABC):
     """score(expert) = sum of its coordinates' scores, which is what the beam search relies on.
 
     Args:
@@ -42,9 +43,9 @@ class Gate(nn.Module):
             scores = scores + self.noise * noise.to(scores.device)
         return tuple(torch.split(scores, list(self.sizes), dim=1))
 
+    @abstractmethod
     def coordinate_scores(self, x: Tensor) -> Tensor:
         """Map rows (R, C) to the scores of all coordinates, (R, sum of S_i), without noise."""
-        raise NotImplementedError
 
     def weights(
         self, coordinates: Sequence[Tensor], scores: Tensor, used: Tensor, k: int

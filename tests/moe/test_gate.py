@@ -7,7 +7,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from murmura.moe.gate import CosineGate, ProductKeyGate, XMoeGate, balance_loss, expert_scores
+from murmura.moe.gate import CosineGate, Gate, ProductKeyGate, XMoeGate, balance_loss, expert_scores
 
 
 @pytest.mark.parametrize("kind", [ProductKeyGate, CosineGate])
@@ -19,6 +19,11 @@ def test_an_experts_score_is_the_sum_of_its_coordinates_scores(kind: type[Produc
     first, second, third = gate(x)
     for column, (a, b, c) in enumerate(places):
         torch.testing.assert_close(scores[:, column], first[:, a] + second[:, b] + third[:, c])
+
+
+def test_a_gate_without_scores_cannot_be_constructed() -> None:
+    with pytest.raises(TypeError, match="coordinate_scores"):
+        Gate((3,), noise=0.0, generator=None)  # type: ignore[abstract]
 
 
 def test_cosine_scores_do_not_depend_on_the_size_of_the_input() -> None:
