@@ -51,7 +51,7 @@ def clipped_mean(
     # About one of the vectors, of a usual size: what they have in common would cost the digits in which they differ.
     sizes = torch.stack([torch.linalg.vector_norm(vector) for vector in vectors])
     about = vectors[int(sizes.argsort()[len(vectors) // 2])]
-    rows.sub_(about)
+    rows.sub_(about)  # so the products of the quick test cannot be reused
     products = (rows @ rows.T).to(torch.float64)
     norms = products.diagonal().clamp(min=0).sqrt()
     if not bool(

@@ -97,21 +97,22 @@ class Examination:
     def measure(self, averaged: Averaged) -> None:
         """Compare the updates and the shards of the mean with our own update."""
         group, members = averaged.group, averaged.members
+        sizes = [_size(averaged.vector, shard) for shard in averaged.shards]
         if self._track is None:  # the shards' tests are wide, so their owners' records count
             self._is_unusual = not self._with_faults.isdisjoint(group)
             self.is_suspect = not self._distrusted.isdisjoint(group)
         if self._me not in group:
             work = self._work((*members, Member(self._me, 1.0, 0.0)))
-            self._bound_shards(averaged, work, len(group))
+            self._bound_shards(averaged, sizes, work, len(group))
             return
         work, own = self._work(members), group.index(self._me)
-        self._bound_shards(averaged, work, own)
+        self._bound_shards(averaged, sizes, work, own)
         if averaged.inputs is not None:
             self._bound_updates(group, averaged.inputs, work, own)
         if len(group) < 3 or not work[own] or self.objection:
             return
         if self._track is None:
-            self._compare_shards_of_other_data(averaged)
+            self._compare_shards_of_other_data(averaged, sizes)
             return
         self._compare_shards(averaged, self._track, work, own)
         if averaged.inputs is not None:
@@ -152,8 +153,9 @@ class Examination:
             for member in members
         ]
 
-    def _bound_shards(self, averaged: Averaged, work: Sequence[float], own: int) -> None:
-        sizes = [_size(averaged.vector, shard) for shard in averaged.shards]
+    def _bound_shards(
+        self, averaged: Averaged, sizes: Sequence[float], work: Sequence[float], own: int
+    ) -> None:
         lengths = [shard.stop - shard.start for shard in averaged.shards]
         whole = math.sqrt(statistics.fmean([size * size for size in sizes], lengths))
         self._is_unusual |= self._scale.is_unusual(whole, work, own)
@@ -201,15 +203,16 @@ class Examination:
             sources = scores.dominant({i: pull for i, pull in enumerate(pulls) if work[i]})
             self._record(group, dict.fromkeys(sources, scores.CLEAR), _BIASED)
 
-    def _compare_shards_of_other_data(self, averaged: Averaged) -> None:
+    def _compare_shards_of_other_data(self, averaged: Averaged, sizes: Sequence[float]) -> None:
         shards = {}
         for index, shard in enumerate(averaged.shards):
-            products = torch.zeros(3, dtype=torch.float64)
+            products = torch.zeros(2, dtype=torch.float64)
             for span, values in _chunks(averaged.vector, shard):
                 ours = self._update[span]
-                products += torch.stack([values @ values, ours @ ours, values @ ours])
+                products += torch.stack([ours @ ours, values @ ours])
                 spool.release(ours)
-            shards[index] = scores.Comparison(*products.tolist())
+            square = sizes[index] ** 2 * (shard.stop - shard.start)
+            shards[index] = scores.Comparison(square, *products.tolist())
         self._record(averaged.group, scores.other_data_scores(shards), _MISMATCHED)
 
     def _compare_updates(
