@@ -6,13 +6,11 @@ with the root of the rounds (SafeguardSGD, Allen-Zhu et al. 2021, arXiv:2012.143
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-import numpy as np
-from numpy.typing import NDArray
+import torch
 from torch import Tensor
 
 from murmura.protocols.collective.scores import Comparison
@@ -25,7 +23,7 @@ _MEMBERS_MAX: Final = 128
 
 @dataclass(slots=True)
 class _Sum:
-    pair: NDArray[np.float64]
+    pair: Tensor
     rounds: float = 0.0
 
 
@@ -37,34 +35,27 @@ class Drift:
 
     def add(self, members: Mapping[int, PeerID], pairs: Tensor) -> dict[int, Comparison]:
         """Add some rows of `pairs`, and compare the sums of these members."""
+        norms = torch.linalg.vector_norm(pairs, dim=2, keepdim=True)
+        # Clipped, so that one bad round does not count against a member for long.
+        clipped = (pairs * (_RATIO_MAX * norms[:, 1:] / norms).clamp_(max=1.0)).nan_to_num_()
         for older in self._sums.values():
-            older.pair *= _DECAY
+            older.pair.mul_(_DECAY)
             older.rounds *= _DECAY
-        sums, rows = {}, _finite(pairs)
+        sums = {}
         for row, peer in members.items():
-            theirs, ours = pair = rows[row]
-            # Clipped, so that one bad round does not count against a member for long.
-            if (square := theirs @ theirs) > (limit := _RATIO_MAX**2 * (ours @ ours)):
-                theirs *= math.sqrt(limit / square)
-            found = self._sums.pop(peer, None) or _Sum(np.zeros_like(pair))
-            found.pair += pair
+            found = self._sums.pop(peer, None) or _Sum(torch.zeros_like(pairs[row]))
+            found.pair += clipped[row]
             found.rounds += 1
             sums[row] = self._sums[peer] = found
         for peer in list(self._sums)[:-_MEMBERS_MAX]:
             del self._sums[peer]
-        return {row: _compare(item.pair, item.rounds) for row, item in sums.items()}
+        compared = compare(torch.stack([item.pair for item in sums.values()])) if sums else {}
+        return {row: replace(compared[at], rounds=sums[row].rounds) for at, row in enumerate(sums)}
 
 
 def compare(pairs: Tensor) -> dict[int, Comparison]:
     """Compare sketches of each member's vector and of ours, (members, 2, buckets), by row."""
-    return {row: _compare(pair) for row, pair in enumerate(_finite(pairs))}
-
-
-def _compare(pair: NDArray[np.float64], rounds: float = 1.0) -> Comparison:
-    theirs, ours = pair
-    return Comparison(float(theirs @ theirs), float(ours @ ours), float(theirs @ ours), rounds)
-
-
-def _finite(pairs: Tensor) -> NDArray[np.float64]:
-    """In float64, no product of these overflows."""
-    return pairs.nan_to_num().double().numpy()
+    squares = torch.linalg.vector_norm(pairs, dim=2).square_()
+    products = torch.linalg.vecdot(pairs[:, 0], pairs[:, 1])
+    rows = torch.column_stack([squares, products]).nan_to_num_().tolist()
+    return {row: Comparison(*values) for row, values in enumerate(rows)}
