@@ -42,7 +42,7 @@ class SampledCollective(AdaptiveCollective):
     def __init__(self, *args: Any, **options: Any) -> None:
         self._everybody: tuple[PeerID, ...] = ()
         self._failed_s: dict[PeerID, float] = {}
-        """When peers last failed to answer. The directory names a dead peer for minutes."""
+        """When peers last failed to answer. The DHT lists a dead peer for minutes."""
         self._is_asleep = self._has_slept = False
         super().__init__(*args, **options)
         self._census = Census(self._rng)

@@ -1,10 +1,11 @@
-"""A mean that a minority cannot drag away: CenteredClip (arXiv:2012.10333), for one chunk of a vector.
+"""CenteredClip (arXiv:2012.10333): a Byzantine-robust mean of one chunk of a vector.
 
-Its centre v is where sum_i w_i min(1, tau / |x_i - v|) (x_i - v) = 0: whoever is farther away than tau counts as if it were
-at that distance. v lies in the span of the vectors, so all but the last line works on their inner products: n x n numbers.
+The centre v solves sum_i w_i min(1, tau / |x_i - v|) (x_i - v) = 0, so a vector farther away than
+tau counts as if it were at that distance. Since v lies in the span of the vectors, the iteration
+needs only their n x n inner products.
 
-tau is the distance within which the most central vector has more than half of all. Among honest peers it is above their
-distances from the mean, and the outcome is the mean to the last bit.
+tau is the smallest radius around any vector that contains a majority. Among honest peers it exceeds
+their distances from the mean, and the result is exactly the mean.
 """
 
 from __future__ import annotations
@@ -19,9 +20,9 @@ from torch import Tensor
 
 _ITERATIONS_MAX: Final = 200
 _CLOSE: Final = 1e-9
-"""Of coefficients that change no more."""
+"""The iteration ends when no coefficient changes by more than this."""
 _FAR: Final = 1e3
-"""Times the median norm: vectors beyond are made shorter first, or their products would drown those of the others."""
+"""Vectors longer than this many median norms are shortened first, to keep the others' precision."""
 
 
 @torch.no_grad()
@@ -32,7 +33,7 @@ def clipped_mean(
 
     Args:
       vectors: (m,) float32, finite.
-      weights: of each. None counts more than the upper median of those above 0: what a peer says of itself is its word.
+      weights: capped at the upper median of the positive ones, because peers report their own.
       out: (m,) float32; none of the vectors.
       bounded: the weights are bounded already, and count in full. The centre and the radius still
         follow the majority, so a heavy vector moves the result by a bounded distance.
@@ -48,7 +49,7 @@ def clipped_mean(
             return
     whole = torch.tensor(weights, dtype=torch.float64)
     shares = whole.clamp(max=float(_upper_median(whole)))
-    # About one of the vectors, of a usual size: what they have in common would cost the digits in which they differ.
+    # Centre on a vector of median size, or a common offset would cost precision.
     sizes = torch.stack([torch.linalg.vector_norm(vector) for vector in vectors])
     about = vectors[int(sizes.argsort()[len(vectors) // 2])]
     rows.sub_(about)  # so the products of the quick test cannot be reused
@@ -66,7 +67,7 @@ def clipped_mean(
 
 
 def _shortened(rows: Tensor) -> Tensor:
-    """Make those that are far longer than most shorter, in place, and return the inner products."""
+    """Shorten the outliers in place, and return the inner products."""
     rows.nan_to_num_()
     norms = rows.norm(dim=1, dtype=torch.float64)
     longest = _FAR * _upper_median(norms)

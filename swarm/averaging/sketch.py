@@ -13,7 +13,7 @@ from torch import Tensor
 
 BUCKETS: Final = 2039
 _PERIOD: Final = 1 << 19
-"""Of the random weights, and coprime to `BUCKETS`."""
+"""The random weights repeat with this period, which is coprime to `BUCKETS`."""
 
 
 class Sketcher:
@@ -24,7 +24,7 @@ class Sketcher:
 
     @functools.cached_property
     def _weights(self) -> NDArray[np.float32]:
-        """Of unit variance. With magnitudes of exactly 1, two huge values could cancel."""
+        """These have unit variance. With magnitudes of exactly 1, two huge values could cancel."""
         drawn = torch.rand(_PERIOD, generator=torch.Generator().manual_seed(self._seed)) - 0.5
         return (drawn / 2 + 0.872 * drawn.sign()).numpy()
 

@@ -28,7 +28,7 @@ class _Sum:
 
 
 class Drift:
-    """Of one kind of vector. Used on the codec thread."""
+    """Running sums of one kind of vector, by member. Used on the codec thread."""
 
     def __init__(self) -> None:
         self._sums: dict[PeerID, _Sum] = {}
