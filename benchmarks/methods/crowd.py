@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import statistics
 from dataclasses import replace
 from pathlib import Path
@@ -24,6 +25,7 @@ _MACHINE: Final = Machine(cost=Cost(sample_s=1.0))
 
 def figures(data: Path, peers: int) -> tuple[dict[str, Any], dict[str, bool]]:
     """Compare the run with one that has an eighth of the peers. Return figures and bounds."""
+    gc.set_threshold(100_000)  # with the default, collections take half of the time
     run = parsed(new_file(data, _TINY, context=32, tokens=_STEPS * 8 * 32))
     run = replace(run, table=replace(run.table, group_max=_SEATS))
     few, many = (under_churn(run, count, _KILLS) for count in (max(2 * _SEATS, peers // 8), peers))

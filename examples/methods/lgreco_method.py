@@ -73,6 +73,10 @@ class MixedWidths(murmura.BlockCodec):
     def at(self, start):
         return MixedWidths(self._widths[start // BLOCK :])
 
+    def of_means(self, members):
+        """The defences would take the noise of a coarser mean for a false sum."""
+        return MixedWidths(np.maximum(self._widths, UNIFORM_WIDTH))
+
     def specs(self, elements):
         widths = self._widths_of(elements)
         planes = TensorSpec("uint8", (int(widths.sum()), BLOCK // 8))

@@ -21,6 +21,7 @@ from murmura.swarm.collective.methods import method_named
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
+from tests.attacks.small_run import small_run
 from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
 from tests.swarm.collective.test_holder import born
 from tests.swarm.collective.test_one_byte import ONE_BYTE, SLOWLY_LEARNED
@@ -87,6 +88,16 @@ def test_the_default_defences_hold(run, attack):
     nodes, attackers, named = attacked(run, ATTACKS[attack], honest=2)
     assert named == attackers
     assert_one_model(nodes, LEARNED)
+
+
+@first_order
+@pytest.mark.slow
+def test_compression_is_not_taken_for_an_attack(run, tmp_path):
+    nodes, _, named = attacked(
+        small_run(tmp_path, method=run.table.method), ATTACKS["scaled"], honest=8, malicious=0
+    )
+    assert not named
+    assert not any(node.peer.screening.rejected for node in nodes)
 
 
 @first_order
