@@ -23,7 +23,7 @@ from benchmarks.reach.killed import measure_kills
 from benchmarks.reach.many import measure_many
 from benchmarks.reach.pairs import measure_pairs
 from benchmarks.workers import processor
-from tests.processes.homes import DELAY_TOOLS, missing
+from tests.processes.homes import missing
 
 PARTS: Final[Mapping[str, Callable[[], dict[str, Any]]]] = {
     "pairs": measure_pairs,
@@ -41,7 +41,7 @@ DIFFERENCE_MAX: Final = 0.25
 @click.option("--part", "parts", multiple=True, type=click.Choice(list(PARTS)), help="Only this.")
 def main(*, as_json: bool, parts: tuple[str, ...]) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
-    if reason := missing(*DELAY_TOOLS):
+    if reason := missing():
         raise click.ClickException(f"no homes behind routers here: {reason}")
     began_s = time.monotonic()
     result: dict[str, Any] = {}

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import tempfile
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -30,25 +30,20 @@ ROUTERS: Final = {
 PORT: Final = 4001
 """What a router that forwards a port sends into its home."""
 TOOLS: Final = ("ip", "nft", "nsenter", "setpriv", "unshare")
-DELAY_TOOLS: Final = ("vde_switch", "wirefilter")
-"""They delay lines, since many kernels lack netem. On Debian: vde-switch, vde-wirefilter."""
 
 Router: TypeAlias = Literal["cone", "symmetric", "forwarding"]
 """It keeps the port of an outgoing connection; takes another for each, so that no hole can be punched; lets PORT in."""
 
+_LINK: Final = Path(__file__).with_name("homes_link.py")
 _WITH_US: Final = ("setpriv", "--pdeathsig", "KILL")
 _OUT: Final[dict[Router, str]] = {"cone": "", "symmetric": "fully-random", "forwarding": ""}
 
 
-def missing(*tools: str) -> str:
-    """Say why this machine cannot make such homes; empty when it can.
-
-    Args:
-      tools: what is needed besides TOOLS.
-    """
+def missing() -> str:
+    """Return why this machine cannot create such networks, or an empty string."""
     if os.geteuid():
         return "only root may make network namespaces"
-    if absent := [tool for tool in (*TOOLS, *tools) if not shutil.which(tool)]:
+    if absent := [tool for tool in TOOLS if not shutil.which(tool)]:
         return f"not installed: {', '.join(absent)}"
     tried = subprocess.run(
         ["unshare", "--net", "nft", "list", "ruleset"], capture_output=True, text=True, check=False
@@ -59,8 +54,7 @@ def missing(*tools: str) -> str:
 class Homes:
     """The hosts, each a namespace that a sleeping process holds open."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self) -> None:
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
         self._delaying: list[subprocess.Popen[bytes]] = []
         self._fresh = iter(range(110, 126))
@@ -133,25 +127,20 @@ class Homes:
         self._inside(other, f"ip link set {other_device} up")
 
     def _delay(self, port: str, delay_ms: float) -> str:
-        """Return a bridge from which frames get to `wires`, and back, after a while."""
-        line, near, far, folder = f"l-{port}", f"n-{port}", f"f-{port}", self._folder / port
+        """Return a bridge that is connected to `wires` with this delay in each direction."""
+        line, near, far = f"l-{port}", f"n-{port}", f"f-{port}"
         self._inside("internet", f"ip link add {line} type bridge")
         self._inside("internet", f"ip link set {line} up")
         for tap, master in ((near, line), (far, "wires")):
-            self._inside("internet", f"ip tuntap add {tap} mode tap")
-            self._inside("internet", f"ip link set {tap} master {master} up")
-        self._keep_running(f"vde_switch --hub --tap {near} --sock {folder}")
-        _wait((folder / "ctl").exists)
-        self._keep_running(f"wirefilter -v {folder}:tap://{far} -d {delay_ms}")
+            self._inside("internet", f"ip tuntap add {tap} mode tap vnet_hdr")
+            self._inside("internet", f"ip link set {tap} master {master} txqueuelen 10000 up")
+        enter = [*_WITH_US, "nsenter", f"--net={self.namespace('internet')}"]
+        command = [*enter, sys.executable, "-I", "-S", str(_LINK), near, far, str(delay_ms)]
+        self._delaying.append(link := subprocess.Popen(command, stdout=subprocess.PIPE))
+        assert link.stdout is not None
+        with link.stdout:
+            assert link.stdout.readline(), "the delayed link did not start"
         return line
-
-    def _keep_running(self, command: str) -> None:
-        enter = [*_WITH_US, "nsenter", f"--net={self.namespace('internet')}", *command.split()]
-        quiet = subprocess.DEVNULL
-        # Both end with their standard input, where they take commands.
-        self._delaying.append(
-            subprocess.Popen(enter, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet)
-        )
 
     def _inside(self, name: str, command: str, *, stdin: str = "") -> None:
         enter = ["nsenter", f"--net={self.namespace(name)}", *command.split()]
@@ -186,12 +175,11 @@ def open_homes(*kinds: Router, delay_ms: float = 0) -> Iterator[Homes]:
 
     Args:
       kinds: of each home's router; two symmetric ones if none are given.
-      delay_ms: in each direction of each home's line; takes DELAY_TOOLS.
+      delay_ms: in each direction of each home's link.
     """
-    with tempfile.TemporaryDirectory(prefix="mu") as folder:
-        homes = Homes(Path(folder))
-        try:
-            homes.build(kinds or ("symmetric", "symmetric"), delay_ms)
-            yield homes
-        finally:
-            homes.close()
+    homes = Homes()
+    try:
+        homes.build(kinds or ("symmetric", "symmetric"), delay_ms)
+        yield homes
+    finally:
+        homes.close()
