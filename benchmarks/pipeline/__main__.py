@@ -1,10 +1,13 @@
-"""`python -m benchmarks.pipeline --json`: three daemons with a stage each, against one process with the whole model.
+"""`python -m benchmarks.pipeline --json`: the throughput of pipelines. Exits with 1 if a bound is not met.
 
-All train on the same text with the same cores: the daemons with a thread each, the process with one for each core, and beside
-them hivemind's servers, as many as there are daemons. They take turns, and medians count. Exit 1 when a bound is broken. About
-fifteen minutes. `--part traffic` has the daemons do the same steps with each way in which activations can travel, `--part slowed`
-makes one of six four times slower, `--part killed` kills one of six every 29 s, `--part widths` shows the square-cube law,
-`--part distant` puts them far from each other.
+| Part | Measures |
+|---|---|
+| `speed` | Three single-threaded daemons against one process on all cores and against three hivemind servers; about 15 minutes |
+| `traffic` | The same steps with each way of transferring activations |
+| `slowed` | Six daemons, one of which becomes four times slower |
+| `killed` | Six daemons, one of which is killed every 29 s |
+| `widths` | The square-cube law |
+| `distant` | Three daemons with added latency; needs root |
 """
 
 from __future__ import annotations
@@ -16,24 +19,26 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from benchmarks.pipeline import killed, slowed
+from benchmarks.pipeline import distant, killed, slowed
 from benchmarks.pipeline.nodes import RUN, counted_in, counted_per_second, start, write_run
+from benchmarks.pipeline.runs import repeated
 from benchmarks.pipeline.traffic import SETTINGS, measured
 from benchmarks.pipeline.widths import measured as widths_measured
 from benchmarks.workers import Worker, processor
 
 BOUNDS: Final = {128: 0.88, 256: 0.90, 512: 0.92}
-"""The least ratio, by width."""
+"""The minimum throughput relative to one process, by width."""
 OVERHEAD_RATIO_MIN: Final = 3.0
-"""How much more hivemind's servers add to the seconds of one process than the daemons do; None where those add nothing."""
+"""hivemind's overhead divided by the daemons'. The result is None if the daemons have no overhead."""
 STAGES: Final = 3
 TOKENS: Final = 8 * 128
-"""Of a microbatch."""
+"""Per microbatch."""
 START_S: Final = 120.0
 _WARM_S: Final = 5.0
 
@@ -45,11 +50,34 @@ _WARM_S: Final = 5.0
     type=click.Choice(["speed", "traffic", "slowed", "killed", "widths", "distant"]),
     default="speed",
 )
-@click.option("--width", "widths", multiple=True, type=int, help="Only this (default: all).")
-@click.option("--pairs", default=5, type=click.IntRange(1, 99), help="Of turns.")
-@click.option("--seconds", default=15.0, type=click.FloatRange(1.0, 600.0), help="Of one turn.")
-def main(*, as_json: bool, part: str, widths: tuple[int, ...], pairs: int, seconds: float) -> None:
-    """Measure, print, and exit 1 when a bound is broken."""
+@click.option("--width", "widths", multiple=True, type=int, help="Measure only this width.")
+@click.option("--pairs", default=5, type=click.IntRange(1, 99), help="Paired trials of `speed`.")
+@click.option(
+    "--seconds", default=15.0, type=click.FloatRange(1.0, 600.0), help="Duration of a trial."
+)
+@click.option(
+    "--runs", default=1, type=click.IntRange(1, 99), help="Repeat `distant` and report medians."
+)
+@click.option(
+    "--round-trip-ms",
+    "round_trips_ms",
+    multiple=True,
+    type=click.IntRange(0),
+    help="In `distant`, compare only this added round-trip time with 0 ms.",
+)
+def main(
+    *,
+    as_json: bool,
+    part: str,
+    widths: tuple[int, ...],
+    pairs: int,
+    seconds: float,
+    runs: int,
+    round_trips_ms: tuple[int, ...],
+) -> None:
+    """Print the results, and exit with 1 if a bound is not met."""
+    if part != "distant" and (runs > 1 or round_trips_ms):
+        raise click.UsageError("--runs and --round-trip-ms need --part distant")
     began_s = time.monotonic()
     result: dict[str, Any] = {}
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
@@ -62,11 +90,9 @@ def main(*, as_json: bool, part: str, widths: tuple[int, ...], pairs: int, secon
         elif part == "widths":
             result = widths_measured(Path(name), widths)
         elif part == "distant":
-            from benchmarks.pipeline import distant  # needs root and network namespaces
-
-            result = distant.measured(
-                Path(name), _run_file(Path(name), min(BOUNDS), STAGES), TOKENS
-            )
+            run = _run_file(Path(name), min(BOUNDS), STAGES)
+            added_ms = round_trips_ms or distant.ROUND_TRIPS_MS
+            result = repeated(partial(distant.measured, run, TOKENS, added_ms), runs)
         else:
             for width in widths or BOUNDS:
                 result[str(width)] = _compared(Path(name), width, pairs, seconds)
@@ -83,6 +109,8 @@ def main(*, as_json: bool, part: str, widths: tuple[int, ...], pairs: int, secon
     ]
     if result.get("share_of_ideal", 1.0) < slowed.SHARE_MIN:
         broken.append(f"share_of_ideal: {result['share_of_ideal']} < {slowed.SHARE_MIN}")
+    if (share := result.get("share_of_near", {}).get("100", 1.0)) < distant.SHARE_MIN:
+        broken.append(f"share_of_near at 100 ms: {share} < {distant.SHARE_MIN}")
     if result.get("throughput_kept", 1.0) < killed.KEPT_MIN:
         broken.append(f"throughput_kept: {result['throughput_kept']} < {killed.KEPT_MIN}")
     broken += [
@@ -96,7 +124,7 @@ def main(*, as_json: bool, part: str, widths: tuple[int, ...], pairs: int, secon
 
 
 def _compared(folder: Path, width: int, pairs: int, seconds: float) -> dict[str, Any]:
-    """Let both train in turn."""
+    """Alternate between one process, the daemons and hivemind."""
     ours, theirs, alone = [], [], []
     run = _run_file(folder, width, STAGES)
     for pair in range(pairs):
@@ -123,7 +151,7 @@ def _compared(folder: Path, width: int, pairs: int, seconds: float) -> dict[str,
 
 
 def _hivemind(run: Path, seconds: float) -> float:
-    """Return the microbatches a second that hivemind's servers train, after a while to get warm."""
+    """Return the microbatches per second of hivemind's servers, after a warm-up."""
     module = "benchmarks.pipeline.hivemind"
     with ExitStack() as stack:
         servers = [
@@ -148,7 +176,7 @@ def _alone(run: Path, seconds: float) -> float:
 
 
 def _daemons(folder: Path, run: Path, seconds: float) -> float:
-    """Return the microbatches a second that all stages have counted."""
+    """Return the microbatches per second of the daemons."""
     with ExitStack() as stack:
         nodes = start(stack, folder, run, STAGES)
         for node in nodes:

@@ -1,11 +1,13 @@
-"""What distance costs a pipeline: the same three nodes at home, with longer and longer lines between them.
+"""The cost of latency: three home nodes train with increasing round-trip times between them.
 
-The lines are those of `tests.processes.homes`, in network namespaces; a frame waits in each of the two lines that it passes.
+The nodes run in the network namespaces of `tests.processes.homes`. A round trip crosses two delayed links twice.
 """
 
 from __future__ import annotations
 
 import os
+import tempfile
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
@@ -15,18 +17,20 @@ from murmura.node.control.local import MURMURA, LocalNode
 from tests.processes.homes import PORT, ROUTERS, open_homes
 
 ROUND_TRIPS_MS: Final = (0, 50, 100, 200)
+SHARE_MIN: Final = 0.7
+"""The throughput at 100 ms, relative to 0 ms."""
 MEASURED_S: Final = 45.0
 _WARM_STEPS: Final = 3
 _PATIENCE_S: Final = 180.0
 
 
-def measured(folder: Path, run: Path, tokens: int) -> dict[str, Any]:
-    """Return the tokens a second by the milliseconds that were added to a round trip.
+def measured(run: Path, tokens: int, round_trips_ms: Sequence[int]) -> dict[str, Any]:
+    """Return the tokens per second for each added round-trip time, and for none.
 
     Args:
-      tokens: of a microbatch.
+      tokens: Tokens per microbatch.
     """
-    rates = {str(added): _rate(folder / str(added), run, added) for added in ROUND_TRIPS_MS}
+    rates = {str(added): _rate(run, added) for added in sorted({0, *round_trips_ms})}
     near = rates["0"]
     return {
         "tokens_per_second": {added: round(tokens * rate) for added, rate in rates.items()},
@@ -34,9 +38,10 @@ def measured(folder: Path, run: Path, tokens: int) -> dict[str, Any]:
     }
 
 
-def _rate(folder: Path, run: Path, added_ms: int) -> float:
-    """Return the microbatches a second of three nodes."""
+def _rate(run: Path, added_ms: int) -> float:
+    """Return the microbatches per second of three nodes."""
     with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="murmura-")))
         homes = stack.enter_context(
             open_homes("forwarding", "forwarding", "forwarding", delay_ms=added_ms / 4)
         )

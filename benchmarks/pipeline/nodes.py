@@ -1,4 +1,4 @@
-"""The daemons that train one run file together, and how far they are."""
+"""Start daemons for one run file, and measure their progress."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ batch = {batch}
 steps = 1000000
 evaluate_every = 0
 """
-"""In 24 microbatches a step."""
+"""A step has 24 microbatches."""
 USUAL: Final = ("--threads", "1", "--nice", "0")
 """Flags of a daemon that shares the machine with others."""
 
 
 def write_run(path: Path, text: str, **values: Any) -> Path:
-    """Fill in a run file, with the text that it trains on."""
+    """Write a run file from a template, with the hash of its text."""
     sha256 = read_text(PATTERN, bytes_max=16 << 20).sha256
     path.write_text(text.format(pattern=PATTERN, sha256=sha256, **values))
     return path
@@ -51,7 +51,7 @@ def start(
     *,
     flags: Sequence[str] = (*USUAL, "--no-checkpoints"),
 ) -> list[LocalNode]:
-    """Start so many; the first one founds the run. They end with the stack."""
+    """Start `count` daemons, which exit with the stack. The first one creates the run."""
     first = stack.enter_context(LocalNode(folder / "0", "--run", str(run), *flags, command=command))
     first.wait_ready()
     others = [
@@ -69,13 +69,13 @@ def join(
     *,
     flags: Sequence[str] = USUAL,
 ) -> LocalNode:
-    """Start one more, which finds the others through a member."""
+    """Start a daemon that bootstraps from `member`."""
     address = member.ask("id")["addresses"][0]
     return LocalNode(folder, "--run", str(run), *flags, "--bootstrap", address, command=command)
 
 
 def step_in(status: dict[str, Any]) -> int:
-    """Return the step that a status tells of."""
+    """Return the step in a status."""
     return int(status["services"].get("pipeline", {}).get("step") or 0)
 
 
@@ -85,7 +85,7 @@ def counted_in(status: dict[str, Any]) -> int:
 
 
 def counted_per_second(nodes: Sequence[LocalNode], seconds: float) -> float:
-    """Measure for so long how many microbatches go through all stages, of which each node has one."""
+    """Measure the microbatches per second of a pipeline with one node per stage."""
     before, began_s = sum(counted_in(node.ask("status")) for node in nodes), time.monotonic()
     time.sleep(seconds)
     after, took_s = sum(counted_in(node.ask("status")) for node in nodes), time.monotonic()

@@ -1,1 +1,1 @@
-"""What training through home routers costs."""
+"""The cost of training behind home routers."""

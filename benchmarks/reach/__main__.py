@@ -1,11 +1,11 @@
-"""`python -m benchmarks.reach --json`: in network namespaces, as root. Exit 1 when a bound is broken.
+"""`python -m benchmarks.reach --json`: training behind NAT. Needs root. Exits with 1 if a bound is not met.
 
-| part | |
+| Part | Measures |
 |---|---|
-| `pairs` | two homes and one public node, behind each pair of routers |
-| `killed` | the relay of three homes is killed every 30 s |
-| `many` | six homes, two public nodes |
-| `carried` | what a relay costs: its processor, and the time that it adds |
+| `pairs` | The throughput of two homes and one public node, for each pair of router types |
+| `killed` | The longest stall of three homes whose relay is killed every 30 s |
+| `many` | The load on two public nodes that relay for six homes |
+| `carried` | A relay's CPU time and added latency |
 """
 
 from __future__ import annotations
@@ -14,14 +14,16 @@ import json
 import sys
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import click
 
+from benchmarks.pipeline.runs import repeated
 from benchmarks.reach.carried import measure_carried
 from benchmarks.reach.killed import measure_kills
 from benchmarks.reach.many import measure_many
-from benchmarks.reach.pairs import measure_pairs
+from benchmarks.reach.pairs import PAIRS, measure_pairs
 from benchmarks.workers import processor
 from tests.processes.homes import missing
 
@@ -38,15 +40,23 @@ DIFFERENCE_MAX: Final = 0.25
 
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object (it always does).")
-@click.option("--part", "parts", multiple=True, type=click.Choice(list(PARTS)), help="Only this.")
-def main(*, as_json: bool, parts: tuple[str, ...]) -> None:
-    """Measure, print, and exit 1 when a bound is broken."""
+@click.option(
+    "--part", "parts", multiple=True, type=click.Choice(list(PARTS)), help="Measure only this part."
+)
+@click.option(
+    "--pair",
+    "pairs",
+    multiple=True,
+    type=click.Choice(list(PAIRS)),
+    help="In `pairs`, compare only these routers with public nodes.",
+)
+@click.option("--runs", default=1, type=click.IntRange(1, 99), help="Repeat and report medians.")
+def main(*, as_json: bool, parts: tuple[str, ...], pairs: tuple[str, ...], runs: int) -> None:
+    """Print the results, and exit with 1 if a bound is not met."""
     if reason := missing():
         raise click.ClickException(f"no homes behind routers here: {reason}")
     began_s = time.monotonic()
-    result: dict[str, Any] = {}
-    for part in parts or PARTS:
-        result |= PARTS[part]()
+    result = repeated(partial(_measure, parts, pairs), runs)
     result["seconds"] = round(time.monotonic() - began_s, 1)
     result["broken"] = broken = broken_bounds(result)
     result |= {"ok": not broken, **processor()}
@@ -54,8 +64,15 @@ def main(*, as_json: bool, parts: tuple[str, ...]) -> None:
     sys.exit(1 if broken else 0)
 
 
+def _measure(parts: tuple[str, ...], pairs: tuple[str, ...]) -> dict[str, Any]:
+    result: dict[str, Any] = {}
+    for part in parts or PARTS:
+        result |= measure_pairs(pairs) if part == "pairs" else PARTS[part]()
+    return result
+
+
 def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    """Name the figures that are not as they should be, of those that were measured."""
+    """Return the names of the measured results that miss their bounds."""
     direct = result.get("pairs", {}).get("cone/cone", {}).get("direct_pairs_share", 1.0)
     uploads = result.get("upload_mbit_s", [0.0])
     kept: dict[str, Callable[[Any], bool]] = {

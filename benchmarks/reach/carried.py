@@ -1,4 +1,4 @@
-"""What a relay costs: processor seconds for 100 MB, and the time that it adds to a message of 100 bytes on a line without delay."""
+"""A relay's CPU time per 100 MB, and the latency that it adds to a 100-byte message on a link without delay."""
 
 from __future__ import annotations
 

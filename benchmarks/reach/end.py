@@ -1,4 +1,4 @@
-"""One end of benchmarks.reach.carried: a bare transport that has shown that it is in the run, so that helpers relay for it."""
+"""An endpoint for `benchmarks.reach.carried`: a bare transport that completes the handshake, so that members relay for it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PIECE_BYTES: Final = 1 << 20
 
 
 async def main(folder: Path, port: int, relay: str, run: str) -> None:
-    """Connect to the relay, say who we are, then answer questions until the input ends."""
+    """Connect to the relay, then execute requests from standard input until it ends."""
     options = P2pdOptions(
         identity_path=folder / "identity.key",
         runtime_dir=folder,
@@ -46,7 +46,7 @@ async def main(folder: Path, port: int, relay: str, run: str) -> None:
 
 
 async def _send(host: P2pdHost, peer: str, size: int, times: int, address: str = "") -> Any:
-    """Send so many bytes so often, each time until the other end has them; return the seconds that each took."""
+    """Send `size` bytes `times` times, and return the seconds until each transfer was acknowledged."""
     if address:
         await host.connect(address)
     stream = await host.open_stream(PeerID.from_text(peer), TAKE)

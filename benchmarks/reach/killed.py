@@ -1,4 +1,4 @@
-"""Three homes behind symmetric routers train; of the two helpers that relay for them, one is killed every half minute."""
+"""Three homes train behind symmetric routers. Every 30 s, the busier of their two relays is killed and restarted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Six homes behind symmetric routers and two helpers: what each of these sends for the others."""
+"""The upload of two relays that serve six homes behind symmetric routers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes at home and in public that train the demo's pipeline together."""
+"""Home and public nodes that train the demo's pipeline."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from tests.patience import PATIENCE_S
 from tests.processes.homes import PORT, Homes, Router, open_homes
 
 DELAY_MS: Final = 20
-"""In each direction of each home's line."""
+"""In each direction of each home's link."""
 HELPS: Final = ("--no-host", "--no-train")
 
 
 class Nodes:
-    """Those of one run, by the name of the host that each lives on. The first that is started founds the run."""
+    """The nodes of one run, by host name. The first to start creates the run."""
 
     def __init__(self, stack: ExitStack, homes: Homes, folder: Path, run_file: Path) -> None:
         self._stack = stack
@@ -34,7 +34,7 @@ class Nodes:
         self.living: dict[str, LocalNode] = {}
 
     def start(self, name: str, *flags: str) -> LocalNode:
-        """Start a node on a host, or again with the flags that it had."""
+        """Start a node on a host, or restart it with its original flags."""
         entry = ("--join", self._invite) if self._invite else ("--run", str(self._run_file))
         self._flags.setdefault(name, (*entry, *flags))
         node = self._stack.enter_context(
@@ -56,7 +56,7 @@ class Nodes:
         return self._homes.namespace(name)
 
     def step(self) -> int:
-        """Return the newest step that anybody knows."""
+        """Return the newest step that any node knows."""
         return max(step_of(node) for node in self.living.values())
 
     def wait_for_step(self, step: int) -> int:
@@ -71,10 +71,10 @@ class Nodes:
 
 @contextmanager
 def nodes_at_home(*kinds: Router, replicas: int = 1, delay_ms: int = DELAY_MS) -> Iterator[Nodes]:
-    """Make homes behind such routers, and end everything at the end.
+    """Create homes behind these routers, and stop all nodes on exit.
 
     Args:
-      replicas: with which the run begins, of each of its three stages.
+      replicas: Replicas per stage required before the first step.
     """
     with ExitStack() as stack:
         # A short path: a unix socket's has at most 107 bytes.
@@ -88,7 +88,7 @@ def nodes_at_home(*kinds: Router, replicas: int = 1, delay_ms: int = DELAY_MS) -
 
 
 def step_of(node: LocalNode) -> int:
-    """Return the step that a node knows, 0 when it does not answer just now."""
+    """Return the step that a node knows, or 0 if it does not respond."""
     try:
         return int(node.ask("status")["services"].get("pipeline", {}).get("step") or 0)
     except NodeError:

@@ -1,31 +1,33 @@
-"""Two homes and one public node: how fast they train behind each pair of routers, beside forwarded ports on the same lines."""
+"""The throughput of two homes and one public node behind each pair of routers, relative to forwarded ports."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Any, Final
 
 from benchmarks.reach.nodes import nodes_at_home
 from tests.processes.homes import PORT, ROUTERS, Router
 
 MEASURED_S: Final = 60.0
-"""Some dozens of steps."""
+"""About 60 steps."""
 WARM_STEPS: Final = 5
-PAIRS: Final[tuple[tuple[Router, Router], ...]] = (
-    ("cone", "cone"),
-    ("cone", "symmetric"),
-    ("symmetric", "symmetric"),
-)
+PAIRS: Final[dict[str, tuple[Router, Router]]] = {
+    "cone/cone": ("cone", "cone"),
+    "cone/symmetric": ("cone", "symmetric"),
+    "symmetric/symmetric": ("symmetric", "symmetric"),
+}
 
 
-def measure_pairs() -> dict[str, Any]:
+def measure_pairs(names: Sequence[str] = ()) -> dict[str, Any]:
+    """Measure the named pairs, or all of them."""
     public = _measure("forwarding", "forwarding")
     pairs = {}
-    for kinds in PAIRS:
-        found = _measure(*kinds)
+    for name in names or PAIRS:
+        found = _measure(*PAIRS[name])
         ratio = found["steps_per_minute"] / public["steps_per_minute"]
         found["steps_per_minute_ratio_to_public"] = round(ratio, 3)
-        pairs["/".join(kinds)] = found
+        pairs[name] = found
     ratios = [found["steps_per_minute_ratio_to_public"] for found in pairs.values()]
     return {"public": public, "pairs": pairs, "steps_per_minute_ratio_to_public": min(ratios)}
 
@@ -44,7 +46,7 @@ def _measure(*kinds: Router) -> dict[str, Any]:
         warm_s = time.monotonic()
         time.sleep(MEASURED_S)
         steps, seconds = nodes.step() - warm, time.monotonic() - warm_s
-        # Each pair once: of the three, only the one of the two homes can be relayed.
+        # Of the three pairs of nodes, only the two homes can be relayed.
         relayed = len(nodes.living["left"].ask("status")["network"]["relayed_peers"])
         return {
             "seconds_to_first_step": round(first_s, 1),
