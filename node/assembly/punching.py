@@ -30,7 +30,7 @@ from murmura.protocols.punching import (
 )
 from murmura.protocols.relaying import relays_between
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
+from murmura.swarm.calls import CALL_FAILURES, Answer, CallError, Incoming, Refusal
 
 ASK_S: Final = 2.0
 """For the common peer to ask the other end and to answer: two round trips."""
@@ -79,24 +79,29 @@ class Punching:
     async def introduce(self, peer: PeerID, *, again: bool = False) -> Sequence[str]:
         """Have a peer dial us. Returns where to dial it meanwhile; nothing when nobody we are connected to could ask it."""
         node = self._node
-        common = relays_between(node.peer_id, peer, await node.network.direct_peers())
+        common = iter(relays_between(node.peer_id, peer, await node.network.direct_peers()))
         request = IntroduceRequest(peer=peer, ports=ports_of(node.host.addresses()), again=again)
         found: tuple[str, ...] = ()
 
-        async def ask(introducer: PeerID) -> None:
+        async def ask() -> None:
             nonlocal found
-            with suppress(*CALL_FAILURES):
-                answer = await node.caller.call(
-                    introducer, INTRODUCE_SERVICE, encode(request), deadline_s=deadline_s
-                )
-                found = introduce_reply_untrusted(answer.message).addresses
-                nursery.cancel_scope.cancel()
+            for introducer in common:
+                try:
+                    answer = await node.caller.call(
+                        introducer, INTRODUCE_SERVICE, encode(request), deadline_s=deadline_s
+                    )
+                    found = introduce_reply_untrusted(answer.message).addresses
+                    nursery.cancel_scope.cancel()
+                except CALL_FAILURES as error:
+                    if isinstance(error, CallError) and error.code == "not-here":
+                        continue  # it has no direct connection to the peer
+                return
 
         deadline_s = ASK_S + (QUIET_S if again else 0.0)
         async with trio.open_nursery() as nursery:
             # Of those who hold back their calls for it, only one may be asked: another request would find no lull.
-            for introducer in common[: 1 if again else INTRODUCERS]:
-                nursery.start_soon(ask, introducer)
+            for _ in range(1 if again else INTRODUCERS):
+                nursery.start_soon(ask)
         return found
 
     async def try_again(self, peer: PeerID) -> None:

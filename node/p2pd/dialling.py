@@ -6,7 +6,9 @@ dial, it lets it wait.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
 from itertools import chain
 from typing import Final, TypeAlias
 
@@ -51,6 +53,25 @@ class Dialler:
         self._not_punched: dict[PeerID, None] = {}
         """Between us and them is a router that lets no dial in: they are relayed at once, and tried again by `punch` only."""
         self.introduce: Introduce = _by_nobody
+        self._waiting: dict[trio.CancelScope, PeerID] = {}
+
+    def heard_from(self, peer: PeerID) -> None:
+        """End the waits for a peer that has opened a stream.
+
+        p2pd waits 5 s for a dial that a router drops, even if the peer has connected to us in the meantime.
+        """
+        for scope, awaited in self._waiting.items():
+            if awaited == peer:
+                scope.cancel()
+
+    @contextmanager
+    def _until_heard_from(self, peer: PeerID) -> Iterator[None]:
+        with trio.CancelScope() as scope:
+            self._waiting[scope] = peer
+            try:
+                yield
+            finally:
+                del self._waiting[scope]
 
     async def dial(self, peer: PeerID, addresses: Sequence[str]) -> None:
         """Connect to a peer, by whichever way is there first. Raises PeerUnreachableError, and ValueError for what is no address."""
@@ -77,7 +98,8 @@ class Dialler:
             attempts.append((introduced, PUNCH_S))
         attempts += [(lambda: relayed(0, 1), RELAY_S), (lambda: relayed(1, None), 0.0)]
         try:
-            await first_of(attempts)
+            with self._until_heard_from(peer):
+                await first_of(attempts)
         except (P2pdGoneError, P2pdRefusedError) as error:
             raise PeerUnreachableError(peer, str(error)) from error
 
@@ -88,7 +110,12 @@ class Dialler:
           relays: go through another one if that fails; p2pd gives direct addresses half a second's start.
         """
         ways = await self._ways_through_others(peer) if relays else []
-        await self._client.connect(peer, [*addresses, *ways[:1]])
+        connect = partial(self._client.connect, peer)
+        attempts: list[Attempt] = [(partial(connect, [*addresses, *ways[:1]]), RELAY_S)]
+        if ways[1:]:
+            attempts.append((partial(connect, ways[1:]), 0.0))
+        with self._until_heard_from(peer):
+            await first_of(attempts)
         return await self._was_punched(peer)
 
     async def _was_punched(self, peer: PeerID) -> bool:

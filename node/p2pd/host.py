@@ -69,6 +69,8 @@ PING: Final = "/ipfs/ping/1.0.0"
 PING_BYTES: Final = 32
 DIRECT_S: Final = 3.0
 """For a stream by p2pd's own means, before others are asked to relay: a router does not refuse a dial, it lets it wait."""
+RELAYED_S: Final = 0.5
+"""The same for a peer that was relayed: if its connection has just ended, p2pd waits for a dial that cannot succeed."""
 REDIAL_AT_ONCE: Final = 8
 REDIAL_SEEN_S: Final = 0.1
 """Kademlia dials a peer that it was greeting 5 to 10 ms after the connection has ended; a second end holds."""
@@ -85,7 +87,7 @@ class P2pdHost:
         self._options = options
         self._peer_id = peer_id
         self._nursery = nursery
-        self._inbound = InboundStreams(listener, heard_from=self._notice)
+        self._inbound = InboundStreams(listener, heard_from=self._heard_from)
         self._client = ControlClient(options.control_path)
         self._dialler = Dialler(self._client, peer_id, self.direct_peers)
         self._process: P2pdProcess | None = None
@@ -275,20 +277,16 @@ class P2pdHost:
         """Open a stream. What is still open when the Host closes is closed with it."""
         await self._wait_up(peer)
         stream: P2pdStream | None = None
-        if await self._may_be_connected(peer) or not self._known.addresses(peer):
+        was_relayed = self._known.was_relayed(peer)
+        if was_relayed or peer in self._known.connected or not self._known.addresses(peer):
             # p2pd has a connection, or finds an address by itself; it would not go through others.
-            with trio.move_on_after(DIRECT_S), suppress(P2pdGoneError, P2pdRefusedError):
+            wait_s = RELAYED_S if was_relayed else DIRECT_S
+            with trio.move_on_after(wait_s), suppress(P2pdGoneError, P2pdRefusedError):
                 stream = await self._client.open_stream(peer, protocol)
         if stream is None:
             stream = await self._dial_and_open(peer, protocol)
         self._outbound_streams.add(stream)
         return stream
-
-    async def _may_be_connected(self, peer: PeerID) -> bool:
-        """Whether it was when we last looked. Of a relayed one we make sure: to dial it directly would cost DIRECT_S."""
-        if peer in self._known.relayed:
-            return peer in await self.peers()
-        return peer in self._known.connected
 
     async def _dial_and_open(self, peer: PeerID, protocol: str) -> P2pdStream:
         """Try again with the addresses we know: p2pd forgets them when it restarts, and after a while."""
@@ -473,6 +471,10 @@ class P2pdHost:
         direct = self._known.connected - self._known.relayed
         for stream in self._outbound_streams:
             stream.outdated |= stream.relayed and stream.peer in direct
+
+    def _heard_from(self, peer: PeerID) -> None:
+        self._dialler.heard_from(peer)
+        self._notice(peer)
 
     def _notice(self, peer: PeerID) -> None:
         """Learn soon how a new peer is connected.

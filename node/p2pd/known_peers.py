@@ -22,6 +22,7 @@ class KnownPeers:
         self.connected: frozenset[PeerID] = frozenset()
         self.relayed: frozenset[PeerID] = frozenset()
         """Of these, whom a third peer connects us to."""
+        self._last_relayed: set[PeerID] = set()
 
     def remember(self, peer: PeerID, addresses: Iterable[str]) -> None:
         """Put `addresses` in front of what is known of a peer."""
@@ -38,6 +39,12 @@ class KnownPeers:
         self.relayed = frozenset(
             peer for peer in self.connected if peers[peer] and all(map(is_relayed, peers[peer]))
         )
+        absent = {peer for peer in self._last_relayed - self.connected if peer in self._addresses}
+        self._last_relayed = absent | self.relayed
+
+    def was_relayed(self, peer: PeerID) -> bool:
+        """Return whether the latest connection to a peer went through a relay, even if it has ended."""
+        return peer in self._last_relayed
 
     def addresses(self, peer: PeerID) -> Sequence[str]:
         return self._addresses.get(peer, ())

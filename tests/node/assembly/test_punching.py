@@ -95,6 +95,21 @@ def test_a_relayed_connection_is_replaced_between_two_calls_or_not_at_all(
     trio.run(main)
 
 
+def test_a_peer_that_cannot_introduce_is_skipped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with open_world(tmp_path) as world:
+            left, right, public = await two_homes(world, monkeypatch)
+            unconnected = await world.node(join=invite_of(public))
+            connect(unconnected, {})
+            order = [unconnected.peer_id, public.peer_id]
+            monkeypatch.setattr("murmura.node.assembly.punching.relays_between", lambda *_: order)
+            assert await Punching(left.node).introduce(right.node.peer_id, again=True)
+
+    trio.run(main)
+
+
 def test_nobody_has_a_node_dial_itself(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_world(tmp_path) as world:
