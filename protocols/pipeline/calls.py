@@ -55,10 +55,14 @@ class WorkCall:
 class WorkReply:
     """If `counted`, the member's gradient contains the microbatch, as of the record `index`."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("pushing",)
+
     index: Natural
     counted: bool
     loss: Loss | None = None
     """Nats per token, with loss and evaluate."""
+    pushing: bool = False
+    """The result is being sent to `DirectCall.push_to`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +107,8 @@ class DirectCall:
     "gradient-gone", and nothing was counted.
     """
 
+    ADDED: ClassVar[tuple[str, ...]] = ("push_to", "pushed")
+
     op: Literal["handed"] = "handed"
     work: WorkCall
     leaves: bool
@@ -111,20 +117,37 @@ class DirectCall:
     gradient_at: PeerID | None = None
     patience_s: Annotated[float, Range(0.0, 3600.0)]
     """Timeout of each fetch."""
+    push_to: PeerID | None = None
+    """The member that will get the next call. A result that is kept may be sent there at once."""
+    pushed: bool = False
+    """The result of the previous attempt is being pushed to this member."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchCall:
     """Member -> member: send your output or input gradient for this trainer's microbatch, in its wire encoding."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("unless_pushed",)
+
     op: Literal["fetch"] = "fetch"
     trainer: PeerID
     step: Natural
     microbatch: Natural
     made: Made
+    unless_pushed: bool = False
+    """Wait for the push of this tensor to end, and omit the tensor if it was delivered."""
 
 
-StageCall: TypeAlias = WorkCall | SettleCall | ClaimCall | DirectCall | FetchCall
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PushCall:
+    """Member -> member: the result of this trainer's call. It is valid only for the next attempt under the same lease."""
+
+    op: Literal["push"] = "push"
+    trainer: PeerID
+    work: WorkCall
+
+
+StageCall: TypeAlias = WorkCall | SettleCall | ClaimCall | DirectCall | FetchCall | PushCall
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,6 +173,7 @@ class ChunkCall(PartCall):
 
 _STAGE_CALLS: dict[str, type[Any]] = {
     "work": WorkCall, "settle": SettleCall, "claim": ClaimCall, "handed": DirectCall, "fetch": FetchCall,
+    "push": PushCall,
 }  # fmt: skip
 
 

@@ -476,9 +476,19 @@ class Trainer:
         patient = hop.count or wiring.is_last_resort(deadline_s)
         ask = AskStage(
             number, peer, hop.kind, self.step, route.microbatch, hop.stage, hop.count, attempt,
-            route.grant, deadline_s, patient,
+            route.grant, deadline_s, patient, self._next_peer(route, hop),
         )  # fmt: skip
         return [ask]
+
+    def _next_peer(self, route: Route, hop: Hop) -> PeerID | None:
+        """Return the adjacent stage's only replica or, for a gradient, the replica that ran the forward pass."""
+        stage = hop.stage + 1 if hop.kind == "forward" else hop.stage - 1
+        if route.held_out or stage < 0 or stage in route.counted:
+            return None
+        replicas = self._view.replicas(stage)
+        if len(replicas) == 1:
+            return replicas[0].peer
+        return None if hop.kind == "forward" else route.forwarded.get(stage)
 
     # --- answers ---
 

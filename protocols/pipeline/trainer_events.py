@@ -112,6 +112,8 @@ class AskStage:
     deadline_s: float
     patient: bool = False
     """The deadline restarts whenever the member shows progress."""
+    next_peer: PeerID | None = None
+    """The member that will need the result, if that is already known."""
 
 
 @dataclass(frozen=True, slots=True)

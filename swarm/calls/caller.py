@@ -159,6 +159,10 @@ class Caller:
             traffic.failures += 1
             raise
 
+    def is_busy(self, peer: PeerID) -> bool:
+        """Return whether a call to this peer would have to wait for a free stream."""
+        return self._pool.is_full(peer)
+
     async def cast(self, peer: PeerID, service: str, message: Any) -> None:
         """Send one message that gets no answer. Never waits for the network.
 

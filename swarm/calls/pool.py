@@ -53,6 +53,11 @@ class ChannelPool:
     def streams_open(self) -> int:
         return sum(streams.count for streams in self._peers.values())
 
+    def is_full(self, peer: PeerID) -> bool:
+        """Return whether `take` would have to wait for another call to end."""
+        streams = self._peers.get(peer, _PeerStreams())
+        return streams.count - len(streams.idle) >= self._streams_per_peer_max
+
     async def take(self, peer: PeerID, service: str, *, fresh: bool = False) -> PooledChannel:
         """Return a channel that no other call uses, opening one when none is idle. Raises PeerUnreachableError.
 

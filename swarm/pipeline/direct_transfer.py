@@ -2,33 +2,51 @@
 
 A stage keeps its results until the step ends, and the adjacent stage fetches them. The trainer only names their holder.
 A result that does not fit in the cache is returned to the trainer, as in any other run.
+
+If the trainer already knows which member will need a result, the stage also pushes it there, which saves the round trip
+of the fetch. A push is only an optimization: if it is late, refused or lost, the member fetches the tensor.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
+import trio
+
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import STAGE_SERVICE, DirectCall, FetchCall, Made, WorkCall
+from murmura.protocols.pipeline.calls import (
+    STAGE_SERVICE,
+    DirectCall,
+    FetchCall,
+    Made,
+    PushCall,
+    WorkCall,
+)
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.tally import Attempt
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Refusal, WireTensor
+from murmura.protocols.schema import encode_for_peers
+from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Refusal, WireTensor
 
 log = logging.getLogger(__name__)
 
 _SHARE: Final = 4
 """The transfer cache takes 1/N of the memory for caches."""
+_PUSH_WAIT_S: Final = 1.0
+"""The longest wait for a pushed tensor before its sender is queried."""
+_DECLINED_S: Final = 300.0
+"""How long nothing is pushed to a member that had no room."""
 
 EncodedTensor: TypeAlias = tuple[WireTensor, ...]
 """One tensor in its wire encoding."""
 Needed: TypeAlias = Literal["input", "output gradient", "targets"]
-_Kept: TypeAlias = Literal["input"] | Made
+_Kept: TypeAlias = Literal["input", "pushed"] | Made
 """An input is kept because the backward pass needs it again."""
 _Place: TypeAlias = tuple[PeerID, int, int, _Kept]
 """Trainer, step, microbatch and kind. A computation may finish after the next step has started."""
@@ -55,16 +73,32 @@ class Gathered:
     fetched: Mapping[Needed, Fetched] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class _Push:
+    """An outgoing push."""
+
+    target: PeerID
+    ended: trio.Event = field(default_factory=trio.Event)
+    delivered: bool = False
+
+
 class DirectTransfer:
     """Caches this node's results for adjacent stages, and fetches theirs.
 
     Args:
       is_member: Tensors are served only to members, and fetched only from them.
       room_bytes: The size of the cache.
+      push_s: The timeout of a push.
     """
 
     def __init__(
-        self, me: PeerID, caller: Caller, *, is_member: Callable[[PeerID], bool], room_bytes: int
+        self,
+        me: PeerID,
+        caller: Caller,
+        *,
+        is_member: Callable[[PeerID], bool],
+        room_bytes: int,
+        push_s: float,
     ) -> None:
         self.used_bytes = 0
         self._me = me
@@ -72,6 +106,22 @@ class DirectTransfer:
         self._is_member = is_member
         self._room_bytes = room_bytes
         self._cache: dict[_Place, EncodedTensor] = {}
+        self._push_s = push_s
+        self._nursery: trio.Nursery | None = None
+        self._pushes: dict[_Place, _Push] = {}
+        self._declined_until_s: dict[PeerID, float] = {}
+        self._origins: dict[_Place, tuple[PeerID, Attempt]] = {}
+        """The sender of each pushed tensor in the cache, and the attempt that may use it."""
+        self._arrived = trio.lowlevel.ParkingLot()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Host the pushes until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None
 
     def keep(self, trainer: PeerID, work: WorkCall, what: _Kept, encoded: EncodedTensor) -> bool:
         """Cache a tensor if there is room, and return whether there was."""
@@ -87,13 +137,61 @@ class DirectTransfer:
     def clear(self) -> None:
         """Empty the cache at the end of a step."""
         self._cache.clear()
+        self._pushes.clear()
+        self._origins.clear()
         self.used_bytes = 0
 
-    def give(self, peer: PeerID, call: FetchCall) -> Answer:
+    def push(self, trainer: PeerID, call: DirectCall, made: Made, encoded: EncodedTensor) -> bool:
+        """Start sending a cached result to the member that the call names, and return whether it was started."""
+        place = trainer, call.work.step, call.work.microbatch, made
+        target = call.push_to
+        if target is None or target == self._me or not self._is_member(target):
+            return False
+        if self._nursery is None or place in self._pushes:
+            return False
+        if trio.current_time() < self._declined_until_s.get(target, -math.inf):
+            return False
+        if self._caller.is_busy(target):
+            return False  # the calls that hold the streams may be waiting for this tensor
+        push = self._pushes[place] = _Push(target)
+        self._nursery.start_soon(
+            self._send, push, PushCall(trainer=trainer, work=call.work), encoded
+        )
+        return True
+
+    async def _send(self, push: _Push, call: PushCall, encoded: EncodedTensor) -> None:
+        try:
+            await self._caller.call(
+                push.target, STAGE_SERVICE, encode_for_peers(call), encoded, deadline_s=self._push_s
+            )
+            push.delivered = True
+        except CALL_FAILURES as error:
+            log.debug("tensor not pushed: peer=%s reason=%s", push.target, error)
+            if isinstance(error, CallError) and error.code == "busy":
+                self._declined_until_s[push.target] = trio.current_time() + _DECLINED_S
+        finally:
+            push.ended.set()
+
+    def take(self, peer: PeerID, call: PushCall, encoded: EncodedTensor) -> None:
+        """Cache a pushed tensor for the trainer's next call. Raises Refusal."""
+        work = call.work
+        if not self.keep(call.trainer, work, "pushed", encoded):
+            raise Refusal("busy", "this node has no room for the tensor")
+        place: _Place = call.trainer, work.step, work.microbatch, "pushed"
+        self._origins[place] = peer, Attempt(work.generation, work.attempt + 1)
+        self._arrived.unpark_all()
+
+    async def give(self, peer: PeerID, call: FetchCall) -> Answer:
         """Serve an adjacent stage's fetch. Raises Refusal."""
         if not self._is_member(peer):
             raise Refusal("bad-request", "only members may fetch a stage's tensors")
-        encoded = self._cache.get((call.trainer, call.step, call.microbatch, call.made))
+        place = call.trainer, call.step, call.microbatch, call.made
+        push = self._pushes.get(place)
+        if call.unless_pushed and push is not None and push.target == peer:
+            await push.ended.wait()
+            if push.delivered:
+                return Answer()
+        encoded = self._cache.get(place)
         if encoded is None:
             raise Refusal("not-here", f"this node has no {call.made} of that microbatch")
         return Answer(None, encoded)
@@ -143,15 +241,34 @@ class DirectTransfer:
             return Fetched(source, own) if own is not None else None
         if not self._is_member(source):
             return None
-        wanted = FetchCall(trainer=trainer, step=work.step, microbatch=work.microbatch, made=made)
+        pushed = call.pushed and (made == "gradient") == (work.kind == "backward")
+        if pushed:
+            with trio.move_on_after(min(call.patience_s / 2, _PUSH_WAIT_S)):
+                while (found := self._pushed(trainer, work, source)) is None:
+                    await self._arrived.park()
+                return found
+        wanted = FetchCall(
+            trainer=trainer, step=work.step, microbatch=work.microbatch, made=made,
+            unless_pushed=pushed,
+        )  # fmt: skip
         try:
             answer = await self._caller.call(
-                source, STAGE_SERVICE, encode(wanted), deadline_s=call.patience_s
+                source, STAGE_SERVICE, encode_for_peers(wanted), deadline_s=call.patience_s
             )
         except CALL_FAILURES as error:
             log.info("tensor not fetched: made=%s peer=%s reason=%s", made, source, error)
             return None
+        if pushed and not answer.tensors:
+            return self._pushed(trainer, work, source)
         return Fetched(source, tuple(answer.tensors))
+
+    def _pushed(self, trainer: PeerID, work: WorkCall, source: PeerID) -> Fetched | None:
+        """Remove and return the tensor that `source` has pushed for this attempt."""
+        place: _Place = trainer, work.step, work.microbatch, "pushed"
+        if self._origins.get(place) != (source, Attempt(work.generation, work.attempt)):
+            return None
+        encoded = self._drop(place)
+        return Fetched(source, encoded) if encoded is not None else None
 
     def _drop(self, place: _Place) -> EncodedTensor | None:
         encoded = self._cache.pop(place, None)

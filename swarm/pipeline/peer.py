@@ -266,6 +266,7 @@ class PipelinePeer:
             caller,
             is_member=lambda peer: peer in self.ledger.view,
             room_bytes=room_for_transfers(run, compute.room_bytes),
+            push_s=run.deadlines.ceiling_s + transfer_s(run),
         )
         self.reduction = Reduction(
             me,
@@ -330,6 +331,7 @@ class PipelinePeer:
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Take part until cancelled."""
         async with trio.open_nursery() as nursery:
+            await nursery.start(self.direct_transfer.run)
             nursery.start_soon(self.state.run)
             nursery.start_soon(self.state.pinned.run)
             nursery.start_soon(self.rollback.run)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final, assert_never
 
@@ -24,6 +24,7 @@ from murmura.protocols.pipeline.calls import (
     DirectCall,
     FetchCall,
     Made,
+    PushCall,
     SettleCall,
     StageCall,
     WorkCall,
@@ -37,7 +38,7 @@ from murmura.protocols.pipeline.tally import Attempt, Work
 from murmura.protocols.pipeline.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import ids_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.schema import encode
+from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
 from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.hosting.compute import ComputeThread
@@ -162,11 +163,31 @@ class StageHost(TallyHost):
                 return await self._tracked(peer, call.work, tensors, call)
             case FetchCall():
                 self._tally_of(call.step)
-                return self._direct_transfer.give(peer, call)
+                return await self._direct_transfer.give(peer, call)
+            case PushCall():
+                return await self._take_push(peer, call, tensors)
             case SettleCall() | ClaimCall():
                 return self.answer_question(peer, call)
             case _:
                 assert_never(call)
+
+    async def _take_push(
+        self, peer: PeerID, call: PushCall, tensors: tuple[WireTensor, ...]
+    ) -> Answer:
+        """Accept at most one tensor per leased microbatch, from an adjacent stage. Its values are checked when it is used."""
+        work = call.work
+        await self._wait_for_step(work.step)
+        self._tally_of(work.step)
+        self._require_grant(call.trainer, work.grant, work.step, bit_of(work.microbatch))
+        sender = self._ledger().view.find(peer)
+        adjacent = self.stage.stage + (-1 if work.kind == "forward" else 1)
+        if sender is None or sender.stage != adjacent:
+            raise Refusal("not-here", "only a member of the adjacent stage may push a tensor")
+        largest = as_sent(self.run, output_spec(self.run, min(adjacent, self.stage.stage), 1, 0))
+        if sum(tensor.data.nbytes for tensor in tensors) > sum(s.byte_count for s in largest):
+            raise RemoteProtocolError("the pushed tensor is too large")
+        self._direct_transfer.take(peer, call, tensors)
+        return Answer()
 
     # --- work ---
 
@@ -247,17 +268,18 @@ class StageHost(TallyHost):
     ) -> Answer:
         """Reply with the result, or cache it for the adjacent stage."""
         if tensor is None:
-            return Answer(encode(reply))
+            return Answer(encode_for_peers(reply))
         try:
             encoded = await self._boundary.pack(tensor)
         except ClosedError as error:
             raise _refusal(error) from error
-        left = (
-            handed is not None
-            and handed.leaves
-            and self._direct_transfer.keep(peer, handed.work, made, encoded)
-        )
-        return Answer(encode(reply), () if left else encoded)
+        transfer = self._direct_transfer
+        if handed is None or not (
+            handed.leaves and transfer.keep(peer, handed.work, made, encoded)
+        ):
+            return Answer(encode_for_peers(reply), encoded)
+        pushing = transfer.push(peer, handed, made, encoded)
+        return Answer(encode_for_peers(replace(reply, pushing=pushing)))
 
     async def _wait_for_step(self, step: int) -> None:
         """Wait for the next step to open; for one further ahead it would take too long to be worth it."""

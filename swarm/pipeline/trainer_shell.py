@@ -34,7 +34,7 @@ from murmura.protocols.pipeline.calls import (
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.progress import ProgressQuery, transfer_s, work_s_max
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.tally import Settled
+from murmura.protocols.pipeline.tally import Attempt, Settled
 from murmura.protocols.pipeline.trainer_events import (
     AskClaim,
     AskSettle,
@@ -120,6 +120,8 @@ class TrainerShell:
         self._inputs: dict[tuple[int, int], Held] = {}
         self._gradients: dict[tuple[int, int], Held] = {}
         self._targets: dict[int, WireTensor] = {}
+        self._pushed: dict[int, tuple[PeerID | None, Attempt]] = {}
+        """By microbatch: the member to which its latest result is being pushed, and the attempt that may use it."""
         self._apart: dict[PeerID, float] = {}
         """The members whose tensors pass through this trainer, and until when."""
         self._scopes: dict[int, trio.CancelScope] = {}
@@ -153,6 +155,7 @@ class TrainerShell:
             self._inputs.clear()
             self._gradients.clear()
             self._targets.clear()
+            self._pushed.clear()
             return
         self._targets.pop(microbatch, None)
         for kept in (self._inputs, self._gradients):
@@ -255,6 +258,8 @@ class TrainerShell:
             message = DirectCall(
                 work=call, leaves=leaves, input_at=input_at, gradient_at=gradient_at,
                 patience_s=min(patience_s, _FETCH_S_MAX),
+                push_to=ask.next_peer if leaves else None,
+                pushed=self._pushed.pop(ask.microbatch, None) == (ask.peer, ask.attempt),
             )  # fmt: skip
         sent = [tensor for held in needed if isinstance(held, tuple) for tensor in held]
         answer = await self._work(
@@ -266,6 +271,9 @@ class TrainerShell:
             self._check_untrusted(call, reply, answer.tensors, left=left)
         if ask.call in self._scopes:
             self._keep(ask, ask.peer if left else tuple(answer.tensors))
+            if left and reply.pushing:
+                following = Attempt(ask.attempt.generation, ask.attempt.number + 1)
+                self._pushed[ask.microbatch] = ask.next_peer, following
             if self.spot_checker is not None and not left and not any(map(_is_elsewhere, needed)):
                 self.spot_checker.note(
                     Answered(ask, tuple(sent), tuple(answer.tensors), call.length)
