@@ -51,14 +51,14 @@ from murmura.protocols.pipeline.view import (
 )
 
 _MEMBER_COST_S: Final = 0.01
-"""What a record costs per member, about: among ten thousand it is 1.2 MB to each, which a leader sends at 1 Gb/s. In a large
-swarm somebody always comes or goes, so changes of the members are collected until the last one is paid for."""
+"""The approximate cost of a record per member: with ten thousand, the leader sends 1.2 MB to each at 1 Gb/s. A large
+swarm has constant churn, so membership changes are batched until the previous record has been sent."""
 _TAIL: Final = 0.002
-"""Of a step. When less than that is missing, nearly all members idle, and perhaps for some that are gone: they go sooner."""
+"""The share of a step below which nearly all members are idle, so that unresponsive ones are removed sooner."""
 _MANY_MEMBERS: Final = 128
 _REPEAT_S: Final = 3.0
-"""Who has not reduced by then is asked again, and then each time after twice as long: one lost message must not hold up
-all the others."""
+"""The delay before Reduce is repeated. It doubles each time. One lost message must not hold up
+the other members."""
 
 LeaderMessage: TypeAlias = (
     TallyReport | WorkWanted | Evaluated | JoinWanted | Reduced | ReduceStuck | Accepted | Speed
@@ -107,7 +107,7 @@ class Leader:
         self._assign_from_s = 0.0
         self._changed_at_s = -math.inf
         self._holds_back = self._urgent = False
-        """A change of the members may wait for others to come; somebody is gone, so less long."""
+        """Whether a membership change is being batched, and whether a lost member shortens that wait."""
         self.heard_too_few = False
         """Too many members are silent for the others to decide anything."""
         self.stopped = False
@@ -117,7 +117,7 @@ class Leader:
 
     @property
     def calm(self) -> bool:
-        """Nobody works and nothing is to be decided."""
+        """Whether there is no work and no record to decide."""
         return self.phase is Phase.ASSIGNING and not (self.leases.held() or self._members.joiners)
 
     @property
@@ -163,7 +163,7 @@ class Leader:
         self._proposal = None
         if inherited is not None:
             return self._propose(inherited)
-        # Who was not elected leads by the record itself, which is on its way to all.
+        # An unelected leader is named by the record, which all members are about to receive.
         return self._heartbeats() if elected else []
 
     def _open_step(self, now_s: float, step: int, *, elected: bool) -> None:
@@ -183,7 +183,7 @@ class Leader:
         self.evaluated = {}
 
     def took_over(self, now_s: float) -> list[Effect]:
-        """All promises are in: go on without those that are suspected, before a calm pace gives them more time."""
+        """Remove the suspected members after an election, before a slower heartbeat gives them more time."""
         return self._review(now_s)
 
     def received(self, now_s: float, peer: PeerID, message: LeaderMessage) -> list[Effect]:
@@ -225,7 +225,7 @@ class Leader:
         return self._review(now_s)
 
     def distrust(self, now_s: float, peer: PeerID) -> list[Effect]:
-        """A member computes something else than others do: go on without it for a while."""
+        """Temporarily evict a member whose results differ from the others'."""
         self._members.distrust(now_s, peer)
         return self._review(now_s)
 
@@ -253,7 +253,7 @@ class Leader:
         return decided
 
     def audience(self, decided: Record) -> list[PeerID]:
-        """Whom to tell of a decided record: old and new members, and trainers."""
+        """Return the recipients of a decided record: old and new members, and trainers."""
         peers = {member.peer for member in self._view.members}
         peers |= {member.peer for member in decided.members}
         peers |= set(self.leases.trainers())
@@ -366,11 +366,11 @@ class Leader:
         if before == report:
             return []  # nothing new, so nothing to decide; time alone is reviewed by the tick
         if counted and not report.synced:
-            # Believed, it could commit a step that nobody applied (seed 513).
+            # If believed, it could commit a step that no member applied (seed 513).
             return self._dispute(now_s, member, "counted without the state of its stage")
         taken_back = unpack_ids(before.counted) & ~counted if before is not None else 0
         if taken_back and before is not None:
-            # Tallies only grow between fences. A smaller one was overtaken on the way; one that has something else instead is false.
+            # Tallies only grow between fences. A subset is a reordered report, and anything else is false.
             if not counted & ~unpack_ids(before.counted):
                 return []
             return self._dispute(now_s, member, "retracted microbatches that it had reported")
@@ -408,7 +408,7 @@ class Leader:
         return self._review(now_s) if self._members.knock(now_s, peer, join) else []
 
     def _review(self, now_s: float) -> list[Effect]:
-        """Decide what is next: change the members, reduce, or go on waiting."""
+        """Decide whether to change the membership, reduce, or keep waiting."""
         if self.phase is Phase.PROPOSING:
             return []
         if self._hold_back(now_s, urgent=True):  # for all we know before we have looked
@@ -426,7 +426,7 @@ class Leader:
         elif not self._members.can_decide_without(gone):
             # They cannot all be gone and decide it. If they are not, but cut off, to remove them would end the run.
             self.heard_too_few = True
-            self._reduce_since_s = now_s  # whoever comes back gets the time to reduce
+            self._reduce_since_s = now_s  # members that return get the full time to reduce
             return []
         self.heard_too_few = False
         if self.phase is Phase.REDUCING:
@@ -442,7 +442,7 @@ class Leader:
         joining = False
         if self.phase is Phase.ASSIGNING:
             if self._ready() and not (fenced or self._members.contribute(gone)):
-                # Whoever else comes or goes can do so by the record of the step, or right after it.
+                # Other joins and departures happen with the step's record, or right after it.
                 return self._start_reduce(now_s)
             let_go = self._members.leaving_now(gone)
             moved = self._members.to_move(gone | let_go, replicas=self._replicas_needed())
@@ -457,8 +457,8 @@ class Leader:
         return self._holds_back
 
     def _changes_due_s(self) -> float:
-        """From when on the members may be changed again: a change waits for others to share its record. The less a step lacks,
-        the less those wait that are gone, which is *urgent*; once it lacks nothing, nobody does."""
+        """Return when the membership may change again. Changes are batched, but the wait for removing lost members (*urgent*)
+        shrinks as the step nears its end, and a complete step does not wait."""
         if self.phase is not Phase.ASSIGNING or self._changed_at_s == -math.inf:
             return -math.inf
         missing = self._needed().bit_count() / (_TAIL * self.settings.microbatches)
@@ -497,7 +497,7 @@ class Leader:
         return self._propose(record)
 
     def _successor(self, members: Sequence[Member]) -> PeerID:
-        """Who leads next: we go on, unless we leave by this record."""
+        """Return the next leader: this node, unless the record removes it."""
         if any(member.peer == self.me for member in members) or not members:
             return self.me
         return members[0].peer
@@ -513,7 +513,7 @@ class Leader:
         )
 
     def _ask_to_reduce(self) -> list[Effect]:
-        """Tell whoever has not reduced yet what its stage is to sum up."""
+        """Send Reduce to the members that have not finished reducing."""
         index, step = self._record.index + 1, self._record.step + 1
         counted = {tally.peer: tally for tally in self._members.tallies()}
         messages = {}
@@ -546,7 +546,7 @@ class Leader:
         return self._review(now_s) if self._reducers.take(peer, message) else []
 
     def _are_missed(self, now_s: float, gone: Collection[PeerID]) -> bool:
-        """Tell whether a reduction waits for somebody who is gone. Most often the others have what they need of it already."""
+        """Return whether the reduction waits for a lost member. Usually the others already have its contribution."""
         late = now_s - self._reduce_since_s > self.settings.silence_s
         return late or any(peer in gone for peer in self._reducers.stuck.values())
 
@@ -556,7 +556,7 @@ class Leader:
             self._members.broken() | self._members.starved(now_s) | self._reducers.in_disagreement()
         )
         if not self._members.coverage.complete:
-            # Somebody claims by now what another one had claimed.
+            # Two members now claim the same microbatch.
             useless |= self._members.coverage.disputed
         if useless:
             self._members.accuse(now_s, self._reducers.accused())
@@ -575,7 +575,7 @@ class Leader:
     def _step_record(self, now_s: float, gone: set[PeerID]) -> Record:
         """Build the record that commits the step that all members but those gone have reduced."""
         losses = self.evaluated.values() if self._evaluating() else ()
-        # Nobody else can build the state of this step, as everybody can that of step 0.
+        # Unlike the initial state, the state of this step cannot be rebuilt from the seed.
         let_go = set(self._members.free_to_leave(gone=gone, step=self._record.step + 1))
         members = self._members.after_step(now_s, gone | let_go)
         return Record(
@@ -598,7 +598,7 @@ class Leader:
     def _mean_loss(self) -> float | None:
         """Per token; held within what a record can say, whatever the last stage's members report.
 
-        Who is gone has taken its losses with it: then it is the mean over what the others have counted.
+        A lost member's losses are unknown, so the mean then covers only the other members' microbatches.
         """
         replicas = [member.peer for member in self._view.replicas(self.settings.stages - 1)]
         here = [peer for peer in replicas if peer in self._reducers.done]
@@ -631,7 +631,7 @@ class Leader:
         return []
 
     def _beat(self, now_s: float) -> list[Effect]:
-        """Beat at the present pace, which slows down while nobody works; at once when it changes."""
+        """Send heartbeats. The pace slows while there is no work, and a change of pace is sent at once."""
         pace = self.settings.calm_pace if self.calm else 1
         ungreeted, self._ungreeted = self._ungreeted, set()
         if pace != self._pace:

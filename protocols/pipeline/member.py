@@ -139,7 +139,7 @@ class Ledger:
         self.synced = False
         self.leaving = False
         self.asked_to_stay = False
-        """We want to leave, but hold what nobody else has yet: go on serving."""
+        """This node wants to leave, but holds the last copy of its stage and must keep serving."""
         self.stopped = False
         """We take part in no further step."""
         self.broken = False
@@ -157,9 +157,9 @@ class Ledger:
         self._candidacy = self._new_candidacy()
         self._reducing = Reducing()
         self._early: tuple[PeerID, Reduce] | None = None
-        """What we are asked to reduce after a record that we have not learned yet; most often it is on its way."""
+        """A Reduce that arrived before the record that it follows."""
         self._leads: set[PeerID] = set()
-        """Who has led in this step, by a record or by a ballot that we follow: whose leases entitle."""
+        """The leaders of this step, by a record or a followed ballot. Their leases are valid."""
         self._sources = Sources(me, settings, self._pulse, rng, now_s=now_s)
         self._redirected_s = -math.inf
         self._next_beat_s = now_s
@@ -183,7 +183,7 @@ class Ledger:
 
     @property
     def leader_peer(self) -> PeerID | None:
-        """Who leads the next record, as far as we know."""
+        """The leader of the next record, as far as this node knows."""
         return self._promised.peer if self.record is not None else None
 
     @property
@@ -206,7 +206,7 @@ class Ledger:
         return self._next_beat_s
 
     def knows(self, peer: PeerID) -> bool:
-        """Tell whether this peer is a member, or one that a non-member listens to: whom records may come from."""
+        """Return whether records are accepted from this peer: a member, or a contact of a non-member."""
         sources = self._sources
         return sources.is_contact(peer) or peer in self.view or peer == sources.pointed_to
 
@@ -350,7 +350,7 @@ class Ledger:
                 return self._to_leader(now_s, peer, message)
 
     def _asked_as_outsider(self, peer: PeerID, index: int) -> list[Effect]:
-        """Somebody takes us for a member. It may lack a record that we know, or we one that makes us a member."""
+        """Answer a peer that takes this node for a member. One of the two lacks a record."""
         if self.record is not None and index <= self.record.index:
             return self._records_for(peer, index)
         return [Send(peer, RecordsWanted(max(0, index - 1)))] if self.knows(peer) else []
@@ -418,7 +418,7 @@ class Ledger:
         return [Spread(announcement)] if announcement is not None else []
 
     def _hear(self, now_s: float, peer: PeerID, announcement: Announcement) -> list[Effect]:
-        """Somebody says that there is a record we may lack: a member asks those who can vouch for it, a non-member that one."""
+        """Handle an announcement of a later record. A member queries other members, and a non-member the sender."""
         if self.record is not None and announcement.index <= self.record.index:
             return []
         self._sources.announcer.remember(peer)
@@ -469,7 +469,7 @@ class Ledger:
         return effects
 
     def _fall_behind(self, now_s: float, peer: PeerID, *, cut: bool = False) -> list[Effect]:
-        """Somebody knows records that we lack: ask for them, those who can vouch for them if it cannot."""
+        """Request missing records from this peer or, if it cannot vouch for them, from members that can."""
         assert self.record is not None
         wanted = RecordsWanted(self.record.index + 1)
         asked = self._sources.whom_to_ask(now_s, peer, self.view, cut=cut)
@@ -616,7 +616,7 @@ class Ledger:
         if peer not in self.view or message.ballot.round > ROUND_MAX:
             return []
         if peer != message.ballot.peer:
-            return []  # that somebody else leads, that one says itself
+            return []  # only the owner of a ballot may announce it
         if message.ballot > self._promised:
             self._follow(message.ballot)
         if message.ballot == self._promised:

@@ -39,11 +39,11 @@ class Pulse:
 
     @property
     def pace(self) -> int:
-        """One heartbeat in so many is expected."""
+        """The factor by which the heartbeat interval is stretched."""
         return self._pace
 
     def set_pace(self, now_s: float, pace: int) -> None:
-        """Expect arrivals so many times more rarely. Back at a quicker pace everybody gets a new chance."""
+        """Expect messages `pace` times less often. Returning to a faster pace restarts all timers."""
         if pace < self._pace:
             self._heard_s = dict.fromkeys(self._heard_s, now_s)
         self._pace = pace
@@ -78,7 +78,7 @@ class Pulse:
         self._down.discard(peer)
 
     def look(self, now_s: float) -> None:
-        """Note that we are awake. After a pause of our own (a suspended machine) everybody gets a new chance."""
+        """Restart all timers if this node itself has paused, as on a suspended machine."""
         if self._looked_s is not None and now_s - self._looked_s > self.silence_s * self._pace:
             self._heard_s = dict.fromkeys(self._heard_s, now_s)
         self._looked_s = now_s

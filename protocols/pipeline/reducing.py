@@ -40,7 +40,7 @@ class Reducing:
         return self._finished is not None
 
     def stop(self) -> None:
-        """Give up what is being reduced: nobody is told of it any more."""
+        """Abandon the reduction in progress, so that its result is not reported."""
         self._asked = None
 
     def is_asked(self, ballot: Ballot) -> bool:

@@ -220,7 +220,7 @@ class Trainer:
             for stage, place in list(route.counted.items()):
                 member = self._view.find(place.peer)
                 if member is None or member.stage != stage:
-                    del route.counted[stage]  # lost with its member: nobody else has it
+                    del route.counted[stage]  # lost with its member
                 elif place.index < member.since:
                     self._doubt(route, stage)
                     if self._is_repeated(stage):  # our tensors may be the cause
@@ -565,14 +565,14 @@ class Trainer:
         if unknown and hop.count and member is not None and call.attempt is not None:
             route.unsettled[hop.stage] = Unsettled(call.peer, member.incarnation, call.attempt)
         if event.code in ("step-passed", "step-ahead"):
-            # One of us lacks a record that is on its way.
+            # One side lacks a record that is still in flight.
             self._wait(event.now_s, route.retry)
             return []
         if event.code in (None, "failed", "draining", "not-here", "bad-request"):
             pause_s = max(pause_s, self._floor_s / 4)
         if (
             event.code == "diverged"
-        ):  # it will be the same elsewhere: computing it again and again helps nobody
+        ):  # every replica would diverge, so an immediate retry is useless
             self._wait(event.now_s, route.retry)
             pause_s = max(pause_s, self._floor_s)
         self._wirings[hop.stage].bar(event.now_s, call.peer, pause_s)

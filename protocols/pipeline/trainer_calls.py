@@ -42,7 +42,7 @@ class Claim:
     """What we had of them under an older lease."""
     retry: Backoff = field(default_factory=Backoff)
     asking: set[PeerID] = field(default_factory=set)
-    """Those of `waiting` with a question on its way."""
+    """The members of `waiting` with a call in flight."""
 
     @property
     def generation(self) -> int:

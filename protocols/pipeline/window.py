@@ -42,7 +42,7 @@ class Window:
         return max(self.size, min(share, _BURST_MAX)) if is_short else self.size
 
     def took(self, seconds: float) -> None:
-        """A microbatch is counted at all stages, so long after it was begun; of one that we only finished nothing is learned."""
+        """Record a microbatch's latency through all stages. A non-positive value means that it was taken over, and is ignored."""
         if seconds <= 0:
             return
         self._took_s.append(seconds)

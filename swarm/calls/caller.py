@@ -76,7 +76,7 @@ class Caller:
         self._run_key = run_key
         self._limits = limits or Limits()
         self.guard = guard or Guard()
-        """Where those who read our answers count what is wrong with them."""
+        """Counts the faults that callers find in answers."""
         self._rates = rates
         self._lulls = lulls or Lulls()
         self._traffic = TrafficTable()
@@ -91,7 +91,7 @@ class Caller:
             unreachable=lambda peer: self.on_unreachable(peer),
         )
         self.on_unreachable: Callable[[PeerID], None] = lambda peer: None
-        """Told of peers that casts could not reach; whoever decides about peers sets it."""
+        """Called with each peer that a cast could not reach."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send casts and close idle streams until cancelled. `await nursery.start(caller.run)`."""

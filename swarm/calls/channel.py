@@ -177,7 +177,7 @@ class Channel:
         )
 
     async def discard_body(self, head: FrameHead) -> None:
-        """Receive the body of a frame and forget it, so that the stream can go on. Costs no memory."""
+        """Skip a frame's body without storing it, so that the stream stays usable."""
         missing = head.prefix.body_bytes - len(self._pending)
         self._pending = self._pending[head.prefix.body_bytes :]
         scratch = memoryview(bytearray(SMALL_BYTES))
@@ -271,9 +271,9 @@ def allocate(byte_count: int) -> memoryview:
 
 
 def recycle(data: memoryview) -> None:
-    """Give back memory that was received into and that nobody looks at any more, for the next tensor of its size.
+    """Return an unused receive buffer, for the next tensor of its size.
 
-    Making pages anew costs a tenth of what receiving into them does. Nothing leaks: memory is read when it has been filled.
+    Allocating pages costs a tenth of receiving into them. No data leaks, because a buffer is filled before it is read.
     """
     kept = sum(size * len(free) for size, free in _unused.items())
     if data.nbytes >= _MAPPED_BYTES_MIN and kept + data.nbytes <= _UNUSED_BYTES_MAX:

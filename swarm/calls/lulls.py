@@ -46,7 +46,7 @@ class Lulls:
         """Hold back new calls to a peer until the block ends.
 
         Yields:
-          Whether those under way were answered within `wait_s`; if not, new ones go on at once.
+          Whether the calls in flight were answered within `wait_s`. If not, new calls resume at once.
         """
         if peer in self._lulls:
             yield False

@@ -35,7 +35,7 @@ class _PeerStreams:
 
 
 class ChannelPool:
-    """Idle and busy channels by peer. At most `streams_per_peer_max` to one peer; who comes later waits its turn."""
+    """Idle and busy channels by peer. Beyond `streams_per_peer_max` to one peer, calls wait their turn."""
 
     def __init__(
         self,

@@ -27,12 +27,12 @@ from murmura.swarm.calls.traffic import Traffic
 log = logging.getLogger(__name__)
 
 HELLO_LIMITS: Final = Limits(header_bytes_max=HELLO_HEADER_BYTES_MAX)
-"""Of the first frame, whatever kind it says it is: it is read before anybody has been let in."""
+"""The limits of the first frame, whatever its kind, because it is read before the peer is admitted."""
 LINGER_S: Final = 2.0
 """How long a refused peer has to read the reason, and to notice that we do not want the rest of its frame."""
 
 STRANGER_S: Final = 10.0
-"""How long a stream is served on which nobody has to prove anything: long enough for a question or two."""
+"""How long an unauthenticated stream is served: enough for one or two requests."""
 _TOO_MANY: Final = ErrorReply(code="busy", reason="too many streams", retry_after_s=1.0)
 
 AnswerRequest: TypeAlias = Callable[[Incoming], Awaitable[Answer]]
@@ -53,7 +53,7 @@ class ServiceStatistics:
 class Service:
     """Serves `/murmura/<name>/1`: one request at a time per stream, any number of streams within the Guard's limits.
 
-    A request whose sender has gone is answered all the same: nobody looks at the stream before the answer is ready.
+    A request is served even if its sender has disconnected, since the stream is not read until the answer is ready.
     """
 
     def __init__(
@@ -78,10 +78,10 @@ class Service:
           guard: the node's one Guard, so that its limits hold over all services together.
           answer_s_max: an `answer` that takes longer is cancelled and reported as our failure.
           limits: of what this service sends and receives, as far as `limits_for` does not say otherwise.
-          limits_for: what one peer may send in one frame, asked anew for each.
+          limits_for: what one peer may send in one frame; called for each frame.
           for_anybody: `accept` proves nothing: the streams of this service stay those of strangers.
           ended: told when a peer has closed its stream, or is gone. Not of relayed ones, which end when a direct one takes their place.
-          idle_s_max: a stream without a request for so long is closed; callers close theirs earlier.
+          idle_s_max: a stream that is idle for this long is closed; callers close theirs earlier.
         """
         self._host = host
         self._name = name
@@ -134,7 +134,7 @@ class Service:
         """
         try:
             hello = await self._greet(channel, admission)
-            # Where nobody has to prove anything, a stranger stays one, and is served for a moment.
+            # An unauthenticated stream is served only briefly.
             until_s = STRANGER_S if self._for_anybody else math.inf
             with trio.move_on_after(until_s):
                 while hello is not None and await self._serve_request(channel, hello):
@@ -205,7 +205,7 @@ class Service:
             busy = ErrorReply(code="busy", reason="no memory for this body", retry_after_s=5.0)
             await self._send_reply(channel, head, busy)
             return True
-        # After a bad request nobody can be sure where the sender's next frame begins.
+        # After a bad request, the start of the next frame is unknown.
         return not (isinstance(reply, ErrorReply) and reply.code == "bad-request")
 
     async def _answer_one(self, incoming: Incoming) -> Answer | ErrorReply:

@@ -195,7 +195,7 @@ class PipelinePeer:
         """Members that this node, as the leader, put out of the run for what they had computed."""
         self.counters = HostCounters()
         self.on_announcement: Callable[[Announcement], None] = lambda announcement: None
-        """Takes what is to be published; whoever listens to the topic sets it."""
+        """Publishes an announcement. The topic's subscriber sets it."""
         self._founder = founder
         self._observer = observer
         self._wanted_stage = fits[0] if founder and fits and stage is None else stage
@@ -366,7 +366,7 @@ class PipelinePeer:
     async def come_to_rest(self) -> None:
         """Take part in no further step, and return when those before are decided, applied, and known to the others.
 
-        What is written of our stage after that is the newest step that there is. Whoever has no majority may wait for ever.
+        A checkpoint written afterwards has the newest step. Without a majority, this may never return.
         """
         self._stopping = True
         self.feed(StopWanted(trio.current_time()))
@@ -374,7 +374,7 @@ class PipelinePeer:
             await self._moved_on.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.state.settled)
-            if self.ledger.member is not None:  # who was let go has said so already
+            if self.ledger.member is not None:  # a released member has already done this
                 nursery.start_soon(self._farewell.say)
 
     def contacts_found(self, peers: Sequence[PeerID]) -> None:
@@ -391,7 +391,7 @@ class PipelinePeer:
         return ended is not None and peer in ended.ours.view and peer not in ended.theirs.view
 
     def announcement_heard(self, peer: PeerID, announcement: Announcement) -> None:
-        """Somebody published this on the run's topic."""
+        """Handle an announcement from the run's topic."""
         if self._is_of_what_ended(peer):
             return
         self.feed(Heard(trio.current_time(), peer, announcement))
@@ -405,7 +405,7 @@ class PipelinePeer:
         return Answer()
 
     async def answer_restart(self, incoming: Incoming) -> Answer:
-        """Take one cast of the `restart` service. Who is in the run, and can decide, says so to who is back."""
+        """Handle one cast of the `restart` service. A member with a quorum tells restarted nodes that the run is live."""
         message = decode_restart_untrusted(incoming.message)
         record = self.ledger.record
         if self.ledger.member is not None and record is not None:
@@ -454,7 +454,7 @@ class PipelinePeer:
 
     @property
     def diverged(self) -> str:
-        """Say that the run cannot go on because its numbers have diverged; empty while they have not."""
+        """A description of the divergence that has halted the run, or an empty string."""
         what = self.state.diverged or (self.host.diverged if self.host is not None else "")
         if not what and not self.shell.diverged:
             return ""
@@ -474,11 +474,11 @@ class PipelinePeer:
         return self.host is not None and peer in self.host.trainers
 
     def peer_unreachable(self, peer: PeerID) -> None:
-        """A stream could not be opened. Ask once more before anybody suspects the peer."""
+        """Probe a peer to which no stream could be opened, before suspecting it."""
         self._look_into(peer)
 
     def hung_up(self, peer: PeerID) -> None:
-        """A peer's stream has ended. Members and trainers keep theirs: who is gone is noticed long before it is missed."""
+        """Probe a member or trainer whose stream has ended, which detects a crash long before a timeout."""
         if self.counts_on(peer):
             self._look_into(peer, may_be_slow=True)
 
@@ -574,7 +574,7 @@ class PipelinePeer:
             self.feed(TrainerTick(now_s))
 
     def _next_wake_s(self) -> float:
-        """The trainer asks whom the ledger takes for the leader."""
+        """Point the trainer at the ledger's leader, and return when the next tick is due."""
         leader = self.ledger.leader_peer
         if leader is not None:
             self.trainer.rewire(leader)
@@ -585,7 +585,7 @@ class PipelinePeer:
 
     @property
     def _is_muted(self) -> bool:
-        """Nobody is asked to let us in, nor believed that it did, while we may be about to begin a term."""
+        """Whether a new term may be about to start. The ledger then neither asks to join nor accepts an admission."""
         return self._beginning or (self.restarting is not None and self.restarting.mutes_ledger)
 
     def _begin_again(self, record: Record, claim: Offer) -> None:
@@ -594,7 +594,7 @@ class PipelinePeer:
         self._nursery.start_soon(self._load_and_begin, record, claim)
 
     async def _load_and_begin(self, record: Record, claim: Offer) -> None:
-        """Become a member by the first record of a term, with the state that it goes on from."""
+        """Load the checkpoint from which a term resumes, and become a member by its first record."""
         assert self._restart_options is not None
         assert self.restarting is not None
         await self.restarting.begins()
@@ -634,7 +634,7 @@ class PipelinePeer:
         )
 
     async def _found(self) -> None:
-        """Begin the run. Whoever knocks before it has begun is not heard, and knocks again."""
+        """Create the run. Earlier requests to join are ignored, and their senders retry."""
         if self.initial is None:
             await self.state.found(self._wanted_stage or 0)
         self._founder = False

@@ -50,7 +50,7 @@ class PeerOptions:
     stage: int | None = None
     """The stage we would like to host; None leaves it to the leader."""
     initial: InitialState | None = None
-    """What the run begins from, when it goes on from the checkpoint of another."""
+    """The initial state of a run that starts from another run's checkpoint."""
     restart: RestartOptions | None = None
     """What this node has of the run on its disk."""
     given_up: HistoryEndsError | None = None
@@ -114,7 +114,7 @@ async def open_peer(
 def wire_of(peer: PipelinePeer) -> Mapping[str, Endpoint]:
     """Return the services that this peer answers.
 
-    What a peer may send is bounded: tensors come with work only, long headers are records, from who decides them.
+    Frames are bounded: only stage calls carry tensors, and only known peers may send long headers (records).
     """
     limits = limits_of(peer.run_spec)
     work = dataclasses.replace(limits, header_bytes_max=SHORT_HEADER_BYTES)

@@ -40,7 +40,7 @@ def output_spec(run: RunSpec, stage: int, microbatches: int, length: int = 0) ->
 
 
 def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
-    """Return what stands for a stage's input or output, or for its gradient, on the way (`[pipeline] activations`)."""
+    """Return the wire format of a stage's input, output or gradient (`[pipeline] activations`)."""
     pipeline = pipeline_of(run)
     if pipeline.activations == "exact" or tensor.dtype != pipeline.model.dtype:  # tokens
         return (tensor,)

@@ -327,7 +327,7 @@ class StageHost(TallyHost):
     def _inputs_untrusted(self, call: WorkCall, gathered: Gathered) -> tuple[Tensor, ...]:
         """Check number, dtype, shape and finiteness of a call's tensors.
 
-        Raises RemoteProtocolError only; it names the neighbour that gave a bad one, or nobody when the trainer sent it.
+        Raises RemoteProtocolError only. It names the member that supplied a bad tensor, and no peer if the trainer sent it.
         """
         wanted: list[tuple[Needed, TensorSpec]] = [
             ("input", input_spec(self.run, call.stage, 1, call.length))
@@ -428,7 +428,7 @@ class StageHost(TallyHost):
                 self.diverged = str(error)
             raise _refusal(error) from error
         except Exception:
-            # Out of memory, a device that failed: whether the sum got a part of it nobody knows.
+            # After a device error or out of memory, the sum may contain part of this gradient.
             if counting and tally is self._ledger().tally:
                 log.exception("gradient lost: step=%d microbatch=%d", call.step, call.microbatch)
                 self._changed(True)

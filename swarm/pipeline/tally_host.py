@@ -32,7 +32,7 @@ class TallyHost:
         self._grants = grants
         self._ledger = ledger
         self.trainers: set[PeerID] = set()
-        """Who has shown a lease of the present step."""
+        """The trainers that have presented a lease of the current step."""
 
     def answer_question(self, peer: PeerID, call: SettleCall | ClaimCall) -> Answer:
         """Raises Refusal."""
