@@ -48,5 +48,5 @@ def forward(one: int, other: int, delay_s: float) -> None:
 
 if __name__ == "__main__":
     taps = open_tap(sys.argv[1]), open_tap(sys.argv[2])
-    print("ready", flush=True)
+    os.write(sys.stdout.fileno(), b"ready\n")
     forward(*taps, float(sys.argv[3]) / 1000)
