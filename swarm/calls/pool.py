@@ -35,7 +35,7 @@ class _PeerStreams:
 
 
 class ChannelPool:
-    """Idle and busy channels by peer. At most `streams_per_peer_max` to one peer; who comes later waits its turn."""
+    """Idle and busy channels by peer. Beyond `streams_per_peer_max` to one peer, calls wait their turn."""
 
     def __init__(
         self,
@@ -52,6 +52,11 @@ class ChannelPool:
     @property
     def streams_open(self) -> int:
         return sum(streams.count for streams in self._peers.values())
+
+    def is_full(self, peer: PeerID) -> bool:
+        """Return whether `take` would have to wait for another call to end."""
+        streams = self._peers.get(peer, _PeerStreams())
+        return streams.count - len(streams.idle) >= self._streams_per_peer_max
 
     async def take(self, peer: PeerID, service: str, *, fresh: bool = False) -> PooledChannel:
         """Return a channel that no other call uses, opening one when none is idle. Raises PeerUnreachableError.
