@@ -18,7 +18,8 @@ _BYTES_PER_PARAMETER: Final = {
 """By codec: for a proposal sent to the shard's owner, and for the mean sent back."""
 _SIGN_BYTES: Final = 1 / 8 + 2 / 256
 _EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.9}
-"""What a sample teaches, by method (docs/results.md). Lion measured above 1, but on one small model."""
+"""What a sample teaches, by method. Lion measured 0.99 (docs/results.md), but on one small model, so
+it is chosen only where it saves a tenth of the time."""
 _ROUND_HOPS: Final = 9
 """Messages in sequence: Join, Form, Agree, Begin, the parts, their means, Have, and two for the vote."""
 
