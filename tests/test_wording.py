@@ -86,9 +86,9 @@ def messages() -> Texts:
 
 
 def main_path() -> Texts:
-    """Yield the source of a collective round, whose comments should read like the papers."""
+    """Yield the docstrings and comments on the path of a collective round and of a microbatch."""
     for package in ("protocols", "swarm"):
-        for name in ("averaging", "collective", "learner"):
+        for name in ("averaging", "collective", "learner", "pipeline"):
             for path in (ROOT / package / name).glob("*.py"):
                 found = re.findall(r'(?s)""".*?"""|# [^\n]*', path.read_text("utf-8"))
                 yield from ((str(path.relative_to(ROOT)), re.sub(ARGUMENT, "", t)) for t in found)

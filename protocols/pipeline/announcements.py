@@ -14,7 +14,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import Announcement
 
 SPREADERS_MAX: Final = 16
-"""Remembered, the newest first. Non-members spread announcements, too, so the directory's contacts are asked as well."""
+"""How many announcers are remembered, newest first. Non-members can announce too, so the DHT's contacts are also queried."""
 
 
 class Announcer:
@@ -28,27 +28,27 @@ class Announcer:
 
     def __init__(self, pause_s: float) -> None:
         self.spreaders: tuple[PeerID, ...] = ()
-        """Who claims to know records that we lack."""
+        """The peers that claim to know records that this node lacks."""
         self._pause_s = pause_s
         self._spread_s = -math.inf
         self._untold: int | None = None
 
     def members_changed(self, index: int) -> None:
-        """We lead, and this record of ours changed the members."""
+        """Schedule an announcement, because this leader's record `index` changed the membership."""
         self._untold = index
 
     def due(self, now_s: float) -> Announcement | None:
-        """Return what is to be spread now, once."""
+        """Return the announcement to publish now, if any. Each is returned once."""
         if self._untold is None or now_s < self._spread_s + self._pause_s:
             return None
         announcement, self._untold, self._spread_s = Announcement(self._untold), None, now_s
         return announcement
 
     def remember(self, peer: PeerID) -> None:
-        """Ask this peer from now on."""
+        """Add a peer to those that are queried for records."""
         others = (known for known in self.spreaders if known != peer)
         self.spreaders = (peer, *others)[:SPREADERS_MAX]
 
     def forget(self) -> None:
-        """We are a member, and know whom to ask."""
+        """Forget the announcers. A member queries other members instead."""
         self.spreaders = ()

@@ -5,7 +5,7 @@ Every microbatch passes through all stages, so the stage with the lowest total t
 Rules:
   - A change involves two stages: the slower one gets a member of the faster one, or they swap a member each.
   - A move must justify its state transfer: the slower stage must gain a quarter of the incoming member's throughput.
-    Measurement noise therefore moves no one back and forth.
+    Measurement noise therefore does not move members back and forth.
   - A moved member serves nothing for a while. A stage is left alone while a member fetches its state or wants to
     leave, and until joining peers have measured their throughput.
   - A stage has a cooldown after each move. All stages have one after a change of leader, which does not know of the
@@ -22,11 +22,11 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.placement import MemberStatus, Staffing
 
 _LOOK_SHARE: Final = 0.1
-"""Of a stage's rest: so often the leader looks."""
+"""The interval between checks, as a fraction of the cooldown."""
 _GAIN_MIN: Final = 0.25
-"""Of what the one who comes can do."""
+"""The minimum gain, as a fraction of the incoming member's throughput."""
 _STAY_MIN: Final = 2
-"""Members that a stage keeps, as long as nobody comes for the one who goes."""
+"""The minimum number of members that a stage keeps in a move without a swap."""
 
 
 class Balance:
@@ -42,13 +42,13 @@ class Balance:
         self._rests_until_s: dict[int, float] = {}
 
     def is_due(self, now_s: float) -> bool:
-        """Tell whether it is time to look. There may be thousands of members, so nobody looks at each step."""
+        """Return whether a check is due. With thousands of members, checking at every step would be too slow."""
         if self._due_s is None:
             self._due_s = now_s + self._period_s
         return self._period_s > 0 and now_s >= self._due_s
 
     def moves(self, now_s: float, staffing: Staffing) -> dict[PeerID, int]:
-        """Name who moves, and to which stage; each stage takes part in one exchange at most."""
+        """Return the members to move and their new stages. Each stage takes part in at most one change."""
         self._due_s = now_s + _LOOK_SHARE * self._period_s
         free = [
             stage
@@ -68,7 +68,7 @@ class Balance:
 
 
 def _exchange(staffing: Staffing, slow: int, fast: int) -> dict[PeerID, int]:
-    """Name who is to change between two stages: one who goes to the slower one, and perhaps one who comes for it."""
+    """Choose a member to move to the slower stage and, for a swap, one to move to the faster stage."""
     gap = staffing.speed(fast) - staffing.speed(slow)
     givers, takers = staffing.staying(fast), staffing.staying(slow)
     movers = [status for status in givers if status.can_host(slow)]
@@ -87,11 +87,11 @@ def _exchange(staffing: Staffing, slow: int, fast: int) -> dict[PeerID, int]:
 def _best(
     staffing: Staffing, givers: Sequence[MemberStatus], gap: float, *, back: float
 ) -> MemberStatus | None:
-    """Choose whose move gains most for the slower of two stages, if it is worth it.
+    """Return the member whose move gains the most for the slower stage, or None if the gain is too small.
 
     Args:
-      gap: how much faster the other stage is.
-      back: speed of the one who goes the other way.
+      gap: The difference between the two stages' throughputs.
+      back: The throughput of the member that moves the other way.
     """
 
     def gain(status: MemberStatus) -> float:

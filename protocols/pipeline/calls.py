@@ -60,7 +60,7 @@ class WorkReply:
     index: Natural
     counted: bool
     loss: Loss | None = None
-    """Nats per token, with loss and evaluate."""
+    """In nats per token. Set in replies to `loss` and `evaluate`."""
     pushing: bool = False
     """The result is being sent to `DirectCall.push_to`."""
 

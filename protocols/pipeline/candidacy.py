@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import Ballot, Record, View
 
 _RANKS: Final = 8
-"""Beyond this many turns, randomness alone tells candidates apart."""
+"""Candidates beyond this rank share one delay, and only random jitter separates them."""
 
 
 class Candidacy:
@@ -39,28 +39,28 @@ class Candidacy:
         self._round_seen = 0
         self._promises: dict[PeerID, Promise] = {}
         self.ballot: Ballot | None = None
-        """What we stand with; None while we do not stand."""
+        """The ballot of this member's election in progress, or None."""
         self.stand_at_s: float | None = None
 
     def saw(self, ballot: Ballot) -> None:
-        """Note a round that somebody uses: ours must be higher."""
+        """Record a round that is in use, so that the next ballot is higher."""
         self._round_seen = max(self._round_seen, ballot.round)
 
     def withdraw(self) -> None:
-        """Somebody else stands, or leads, with a higher ballot."""
+        """Withdraw, because another candidate or leader has a higher ballot."""
         self.ballot = None
 
     def calm(self) -> None:
-        """The leader was heard."""
+        """Cancel the pending candidacy, because the leader has responded."""
         self.stand_at_s = None
 
     def retry_later(self, now_s: float) -> None:
-        """Stand again after a random while, so that two candidates do not outbid each other for ever."""
+        """Retry after a random delay, so that two candidates do not outbid each other forever."""
         self.ballot = None
         self.stand_at_s = now_s + self._settings.silence_s * (1 + self._rng.random())
 
     def is_due(self, now_s: float, leader: PeerID, view: View) -> bool:
-        """Tell whether to stand now, because `lead` is suspected and our turn has come."""
+        """Return whether to start an election: `leader` is suspected, and this member's delay has passed."""
         if leader != self._me and not self._pulse.suspects(now_s, leader):
             self.stand_at_s = None
             return False
@@ -69,7 +69,7 @@ class Candidacy:
         return now_s >= self.stand_at_s
 
     def _turn_s(self, now_s: float, leader: PeerID, view: View) -> float:
-        """Let the smallest live PeerID stand first; the others only if it does not."""
+        """Return this member's delay. It grows with its rank, so the smallest live PeerID tries first."""
         alive = [
             member.peer
             for member in view.members
@@ -80,7 +80,7 @@ class Candidacy:
         return self._settings.heartbeat_s * turns
 
     def stand(self, now_s: float, promised: Ballot) -> Ballot:
-        """Take the next round and return its ballot."""
+        """Start an election in the next round, and return its ballot."""
         self.saw(promised)
         self.retry_later(now_s)
         self._round_seen += 1
@@ -89,7 +89,7 @@ class Candidacy:
         return self.ballot
 
     def promised(self, peer: PeerID, promise: Promise, view: View) -> dict[PeerID, Promise] | None:
-        """Take a promise to our present ballot; return all of them, once, when they are a quorum."""
+        """Record a promise for the current ballot. Return all promises once, when they form a quorum."""
         self._promises[peer] = promise
         if not view.is_quorum(self._promises.keys()):
             return None
@@ -98,7 +98,7 @@ class Candidacy:
         return promises
 
     def missing(self, view: View) -> int:
-        """How many members have not promised."""
+        """Return the number of members that have not promised."""
         return len(view) - len(self._promises)
 
 

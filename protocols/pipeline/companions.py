@@ -6,7 +6,7 @@ they need may be with members that left earlier, such as the only replica of a s
 Rules:
   - A node listens to every peer that its records name since its oldest checkpoint. Members that left before that have
     no matching checkpoint.
-  - Former members cannot draw a node out of a history that is longer than theirs: one of them may have forced a term
+  - Former members cannot make a node abandon a history that is longer than theirs: one of them may have forced a term
     of its own while the others continued.
 """
 
@@ -20,9 +20,12 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record, View, is_of_history
 
 COMPANIONS_MAX: Final = 1024
-"""Those named last. Each is told twice in `silence_s` what we have, and a stage has no more replicas that are of use."""
+"""Only the most recent former members are kept.
+
+Each is sent this node's offers twice per `silence_s`, and further replicas of a stage would be of no use.
+"""
 _ALONE_SILENCES: Final = 20.0
-"""So long those who left before are waited for, before the run that they have begun without us is taken for ours."""
+"""How long to wait for former members, in `silence_s`, before following a history that they started without this node."""
 
 
 class Companions:
@@ -35,12 +38,12 @@ class Companions:
     def __init__(self, since: Record | None) -> None:
         self._since = _order(since) if since is not None else None
         self._named: dict[PeerID, None] = {}
-        """Whoever was named last is the last."""
+        """Ordered by the last record that named them, oldest first."""
 
     def add(self, record: Record) -> None:
-        """Take the next record of the journal; some may be missing."""
+        """Add the journal's next record. Gaps are allowed."""
         if self._since is None or _order(record) < self._since:
-            # The last one before still counts: its members have reduced that step, and may have left by its record.
+            # The preceding record still counts: its members reduced that step, and its record may have released them.
             self._named.clear()
         for peer in (*(member.peer for member in record.members), *record.let_go):
             self._named.pop(peer, None)
@@ -52,7 +55,7 @@ class Companions:
 
 
 def decides_after(record: Record, peer: PeerID | None) -> bool:
-    """Tell whether a peer is one of those who left last, if this was the last record."""
+    """Return whether a peer votes on how to resume, if `record` was the last record."""
     return peer in (record.view if record.members else record.let_go)
 
 
@@ -74,25 +77,25 @@ class Circle:
         self.others = frozenset(others)
 
     def audience(self, members: Iterable[PeerID]) -> list[PeerID]:
-        """Return whom we tell what we have."""
+        """Return the recipients of this node's offers."""
         return sorted({*members, *self.others} - {self._me})
 
     def learned(self, before: Iterable[PeerID]) -> None:
-        """A newer record is known: who was a member before it may still have something."""
-        if len(self.others) < 2 * COMPANIONS_MAX:  # else somebody makes members up
+        """Add the members of a superseded record, which may still have checkpoints."""
+        if len(self.others) < 2 * COMPANIONS_MAX:  # more suggests fabricated members
             self.others |= frozenset(before)
 
     def look(self, now_s: float, *, lacks_stages: bool) -> None:
-        """Note whether those who decide are there, and no step is whole."""
+        """Record whether a quorum is present but no step is complete."""
         self._lacks_since_s = min(self._lacks_since_s, now_s) if lacks_stages else math.inf
 
     def follows(
         self, now_s: float, peer: PeerID, theirs: Record, ours: Record, members: View
     ) -> bool:
-        """Tell whether a peer's word counts that the run goes on with this record: a member's always does.
+        """Return whether to believe a peer's claim that the run continues with the record `theirs`.
 
-        That of others does if nothing is lost by it; if it counts on us as we are now, as an operator's may; or if we have
-        waited long for those without whom we cannot go on, and they may be there.
+        A member is always believed. Other peers are believed if following them loses nothing, if their record names
+        this incarnation (as a forced term may), or if this node has waited long for missing stages that they may hold.
         """
         if peer in members or goes_on_from(theirs, ours):
             return True
@@ -103,7 +106,7 @@ class Circle:
 
 
 def goes_on_from(theirs: Record, ours: Record) -> bool:
-    """Tell whether the run of `theirs` contains all that `ours` ends, so that nothing is lost by following it."""
+    """Return whether the history of `theirs` includes that of `ours`, so that following it loses nothing."""
     return _order(theirs) >= _order(ours) and is_of_history(theirs, ours.epoch, ours.step)
 
 

@@ -27,22 +27,22 @@ class Coverage:
         self._by_stage: list[int] = [0] * stages
         self._counted: list[dict[PeerID, int]] = [{} for _ in range(stages)]
         self.done = 0
-        """Counted at every stage."""
+        """The microbatches that every stage has counted."""
         self.disputed: set[PeerID] = set()
-        """Members that contradict another replica of their stage, which had claimed the same before, or themselves."""
+        """The members whose claims contradict their own, or an earlier claim by another replica."""
 
     @property
     def begun(self) -> bool:
-        """Something has been counted."""
+        """Whether any microbatch has been counted."""
         return any(self._by_stage)
 
     @property
     def complete(self) -> bool:
-        """Everything has been counted, everywhere."""
+        """Whether every stage has counted every microbatch."""
         return self.done == self._full
 
     def add(self, member: Member, counted: int) -> None:
-        """Take a member's newest count. It only grows: whoever is fenced begins in a new Coverage."""
+        """Add a member's latest tally. Tallies only grow, because a fence starts a new Coverage."""
         counts = self._counted[member.stage]
         new = counted & ~counts.get(member.peer, 0)
         if not new:
@@ -55,7 +55,7 @@ class Coverage:
             self._add_up()
 
     def holders(self, ids: int) -> tuple[MemberTally, ...]:
-        """Name who has counted which of these."""
+        """Return the members' tallies, restricted to these microbatches."""
         return tuple(
             MemberTally(peer, pack_ids(counted & ids))
             for counts in self._counted
@@ -64,7 +64,7 @@ class Coverage:
         )
 
     def dispute(self, member: Member) -> None:
-        """Leave out all that a member says it counted."""
+        """Exclude a member's whole tally."""
         self.disputed.add(member.peer)
         self._counted[member.stage].pop(member.peer, None)
         self._by_stage[member.stage] = 0

@@ -21,7 +21,7 @@ from murmura.protocols.pipeline.progress import ProgressReport
 from murmura.protocols.pipeline.view import Ballot, Record, View
 
 FAREWELLS_MAX: Final = 64
-"""How many members a node that was let go tells the record by which it goes: perhaps nobody else can, but they can tell the rest."""
+"""How many members a released node sends its last record to. It may be the only node that can, and they inform the rest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,29 +32,31 @@ class LedgerSettings:
     microbatches: int
     steps: int
     first_step: int = 0
-    """What the run begins at: its initial state, which nobody needs to fetch from a member, counts as that of this step."""
+    """The step at which the run starts. The initial state belongs to this step, and need not be fetched from a member."""
     replicas_to_start: int = 1
     evaluate_every: int = 0
     evaluation_microbatches: int = 0
     silence_s: float = 2.0
-    """A peer not heard for this long is suspected; `calm_pace` times as long while there is nothing to do. At once, when the
-    transport has lost it."""
+    """A peer is suspected after this much silence, or `calm_pace` times as much while the run is idle.
+
+    It is suspected at once if the transport loses it.
+    """
     reduce_s: float = 20.0
-    """After this long without progress, a member that has not reduced is removed."""
+    """After this long without progress, a member that has not finished the all-reduce is removed."""
     reduce_bytes_max: int = 0
-    """Reported progress beyond this does not extend a reduction."""
+    """Reported progress beyond this does not extend an all-reduce."""
     work_s_max: float = 0.0
     """Reported progress extends a lease by at most this."""
     lease_s: float = 60.0
-    """After this long an idle trainer is given what another still holds; doubled each time that happens."""
+    """After this long, a leased microbatch may be reassigned to an idle trainer. It doubles with each reassignment."""
     calm_pace: int = 8
-    """While there is nothing to do, hearts beat so many times slower: a node that only waits should cost nothing."""
+    """The factor by which heartbeats slow down while the run is idle, so that waiting costs little."""
     rebalance_s: float = 0.0
-    """How long a stage rests after its members were changed to speed the run up (protocols.pipeline.balance); 0 never does it."""
+    """A stage's cooldown after rebalancing (`balance`); 0 disables rebalancing."""
 
     @property
     def heartbeat_s(self) -> float:
-        """Four chances before anybody is suspected."""
+        """The heartbeat interval. A peer is suspected after four missed heartbeats."""
         return self.silence_s / 4
 
 
@@ -93,7 +95,7 @@ class ReduceFinished:
 
 @dataclass(frozen=True, slots=True)
 class ReduceFailed:
-    """The exchange could not be finished because of `peer`."""
+    """The all-reduce could not finish because of `peer`."""
 
     now_s: float
     index: int
@@ -153,7 +155,7 @@ class StartReduce:
     """All-reduce the stage's gradient of `step` with the group, then answer ReduceFinished or ReduceFailed.
 
     `contributors` have a gradient, and the rest of `group` only receive. Both are sorted by PeerID. This replaces any
-    reduction in progress. The result of a finished one must be kept until this one finishes, since a record may still name
+    all-reduce in progress. The result of a finished one must be kept until this one finishes, since a record may still name
     it. The local gradient stays unchanged until ApplyStep or DiscardGradient.
     """
 
@@ -193,10 +195,10 @@ class Admitted:
     stage: int
     donors: tuple[PeerID, ...]
     synced: bool = False
-    """Nothing to load: the state is the initial one (step 0), or the one we said we hold."""
+    """There is nothing to load: the state is the initial one, or the one that this node declared when it joined."""
 
     def donors_in(self, view: View) -> list[PeerID]:
-        """Return the donors that are still there. One that was restarted is not: it has to fetch the state itself."""
+        """Return the donors that remain at this stage. A restarted donor is excluded, because it must fetch the state itself."""
         found = []
         for peer in self.donors:
             then, now = self.record.view.find(peer), view.find(peer)
@@ -219,8 +221,11 @@ class Expelled:
 
     reason: str
     let_go: bool = False
-    """We wanted to leave, and may: what we held, others have. If we drain and were not let go, the state may be needed:
-    join again with it, say DrainWanted again, and exit at the drain's deadline at the latest."""
+    """This node asked to leave and was released, because others hold its state.
+
+    A draining node that was not released may still be needed: rejoin with the state, repeat DrainWanted, and exit by
+    the drain's deadline.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from murmura.protocols.pipeline.view import IdSet
 from murmura.protocols.schema import Natural, Size
 
 _DOMAIN: Final = "murmura lease"
-"""So that nothing else this key signs can be taken for a lease."""
+"""Domain separation, so that no other message signed with this key can pass as a grant."""
 
 Signature = Annotated[bytes, Size(0, 64)]
 
@@ -31,11 +31,11 @@ class Grant:
     generation: Natural
     ids: IdSet
     signature: Signature = b""
-    """By the leader, of `statement`."""
+    """The leader's signature of `statement`."""
 
 
 def statement(run: RunID, trainer: PeerID, grant: Grant) -> bytes:
-    """Return what the leader signs."""
+    """Return the bytes that the leader signs."""
     said = (_DOMAIN, bytes(run), trainer, grant.lead, grant.step, grant.generation, grant.ids)
     return bytes(msgpack.packb(said))
 
@@ -47,7 +47,7 @@ class Verifier:
     """Verifies grants. Each signature is checked once, although it comes with every request."""
 
     _CHECKED_MAX: Final = 4096
-    """More than trainers have in flight at one member; what is forgotten is checked again, in 140 microseconds."""
+    """The cache size. It exceeds the grants in flight at one member, and verifying an evicted one again takes 140 microseconds."""
 
     def __init__(self, run: RunID, verify: Verify) -> None:
         self._run = run
@@ -55,7 +55,7 @@ class Verifier:
         self._checked: dict[tuple[PeerID, Grant], bool] = {}
 
     def is_signed(self, trainer: PeerID, grant: Grant) -> bool:
-        """Tell whether the leader it names has given it to this trainer."""
+        """Return whether the leader named in a grant signed it for this trainer."""
         key = trainer, grant
         valid = self._checked.get(key)
         if valid is None:

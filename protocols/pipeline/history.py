@@ -9,9 +9,9 @@ from murmura.protocols.pipeline.messages import Records
 from murmura.protocols.pipeline.view import Record
 
 HISTORY_RECORDS: Final = 64
-"""A member further behind than this has missed more steps than it could have buffered: it joins anew."""
+"""A member that is further behind has missed more steps than it could buffer, and must rejoin."""
 _MEMBERS_PER_MESSAGE: Final = 256
-"""Bounds one answer to some 30 KB, so that catching up never crowds out heartbeats."""
+"""Limits a reply to about 30 KB, so that catching up does not delay heartbeats."""
 
 
 class History:
@@ -26,13 +26,13 @@ class History:
         return len(self._records)
 
     def add(self, record: Record) -> None:
-        """Append; a gap (a non-member hears only of some records) starts the row anew."""
+        """Append a record. A gap, as a non-member may see, discards the earlier records."""
         if self._records and record.index != self._records[-1].index + 1:
             self._records.clear()
         self._records.append(record)
 
     def answer(self, first: int) -> Records | None:
-        """Return the records from `first` on, as many as one message takes; None when there are none."""
+        """Return the records from index `first` that fit in one message, or None if there are none."""
         if not self._records or first > self._records[-1].index:
             return None
         newest, oldest = self._records[-1].index, self._records[0].index

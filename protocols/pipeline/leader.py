@@ -91,7 +91,7 @@ class Leader:
         self._pace = 1
         self._beat_at_s = -math.inf
         self._ungreeted: set[PeerID] = set()
-        """Admitted since the last tick. They expect the fast pace until a heartbeat tells them ours."""
+        """The members admitted since the last tick. They expect the fast pace until a heartbeat announces the current one."""
         self._trainers = Pulse(settings.silence_s, pulse.is_relayed)
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
@@ -111,9 +111,9 @@ class Leader:
         self.heard_too_few = False
         """Too many members are silent for the others to decide anything."""
         self.stopped = False
-        """This node ends: no reduction is begun that it would have no part in."""
+        """This node is shutting down, so it starts no all-reduce that it would not take part in."""
 
-    # --- the member half asks ---
+    # --- interface to the member role ---
 
     @property
     def calm(self) -> bool:
@@ -122,7 +122,7 @@ class Leader:
 
     @property
     def wake_at_s(self) -> float:
-        """When something is to be repeated before the next heartbeat; never, if inf."""
+        """When the next retry or batched membership change is due, or inf if there is none."""
         if self.phase is Phase.REDUCING:
             return self._repeat_at_s
         return self._changes_due_s() if self._holds_back else math.inf
@@ -141,8 +141,8 @@ class Leader:
         """Start leading the record after `record`.
 
         Args:
-          elected: we took over from another leader, so what it assigned is unknown.
-          inherited: what a promise obliges us to propose.
+          elected: This node took over from another leader, whose leases are unknown.
+          inherited: The record that a promise obliges this leader to propose.
         """
         fresh_step = record.step + 1 != self.leases.step
         if any(peer not in view for peer in self._view):
@@ -187,7 +187,7 @@ class Leader:
         return self._review(now_s)
 
     def received(self, now_s: float, peer: PeerID, message: LeaderMessage) -> list[Effect]:
-        """Take a message for the leader."""
+        """Handle a message addressed to the leader."""
         match message:
             case TallyReport():
                 return self._take_report(now_s, peer, message)
@@ -210,7 +210,7 @@ class Leader:
                 return []
 
     def progressed(self, now_s: float, peer: PeerID, report: ProgressReport) -> None:
-        """Give slow work more time."""
+        """Extend the leases or the all-reduce for which a member reports progress."""
         if peer not in self._view or report.index != self._record.index:
             return
         most_s = min(self.settings.work_s_max, self._stall.limit_s)
@@ -220,7 +220,7 @@ class Leader:
             self._reducers.advanced(now_s, peer, byte_count, since_s=self._reduce_since_s)
 
     def peer_down(self, now_s: float, peer: PeerID) -> list[Effect]:
-        """The transport says this peer is gone."""
+        """Handle the transport's loss of a peer."""
         self._forget_trainer(peer)
         return self._review(now_s)
 
@@ -234,7 +234,7 @@ class Leader:
         self._trainers.forget(trainer)
 
     def tick(self, now_s: float) -> list[Effect]:
-        """Beat, repeat what is unanswered, and look for members that must go."""
+        """Send heartbeats, repeat unanswered requests, and check for members to remove."""
         self._trainers.look(now_s)
         for trainer in self.leases.trainers():
             if self._trainers.suspects(now_s, trainer):
@@ -260,7 +260,7 @@ class Leader:
         return sorted(peers)
 
     def must_stay(self, peer: PeerID) -> bool:
-        """Tell whether a leaving member is the only one that could give its stage's state to another."""
+        """Return whether a leaving member must stay, because no remaining member has its stage's state."""
         report = self._members.reports.get(peer)
         return report is not None and report.leaving and peer in self._members.must_stay([peer])
 
@@ -269,7 +269,7 @@ class Leader:
         return self._members.lost_stages()
 
     def waiting_for(self) -> str:
-        """Say in a few words what the next record waits for."""
+        """Describe what the next record is waiting for."""
         if self.heard_too_few:
             return "a majority of the members to respond"
         if self.phase is Phase.PROPOSING:
@@ -287,7 +287,7 @@ class Leader:
     # --- work ---
 
     def _replicas_needed(self) -> int:
-        """Per stage. The wish to begin with several is over once work has been done."""
+        """Return the replicas required per stage: `replicas_to_start` until work has started, and then one."""
         begun = self._record.step > self.settings.first_step or self._members.coverage.begun
         return 1 if begun else self.settings.replicas_to_start
 
@@ -300,7 +300,7 @@ class Leader:
         return self._members.coverage.done
 
     def _needed(self) -> int:
-        """What still has to be worked on: training microbatches not counted at every stage, then evaluations."""
+        """Return the remaining work: training microbatches that some stage has not counted, and then validation microbatches."""
         needed = self._members.full & ~self._done_everywhere()
         if self._evaluating():
             for index in range(self.settings.evaluation_microbatches):
@@ -311,7 +311,7 @@ class Leader:
     def _assign(self, now_s: float, trainer: PeerID, wanted: WorkWanted) -> list[Effect]:
         self._trainers.heard(now_s, trainer)
         if wanted.step != self.leases.step:
-            self.leases.renew(now_s, trainer, 0, 0)  # a trainer behind: it wants to hear of records
+            self.leases.renew(now_s, trainer, 0, 0)  # register a lagging trainer, so that it is sent records
             return [Send(trainer, Heartbeat(self._record.index, self._digest, self.ballot))]
         known = self.settings.microbatches + self.settings.evaluation_microbatches
         holding = unpack_ids(wanted.holding) & ((1 << known) - 1)
@@ -331,7 +331,7 @@ class Leader:
         return [Send(trainer, lease)]
 
     def _assign_to(self, now_s: float, trainer: PeerID, slots: int) -> tuple[int, int, bool]:
-        """Assign, if this is a time to assign."""
+        """Lease microbatches to a trainer, or none if the step is not open for work."""
         if self.phase is not Phase.ASSIGNING or self._record.step >= self.settings.steps:
             slots = 0
         if now_s < self._assign_from_s or not self._view.staffed(
@@ -341,7 +341,7 @@ class Leader:
         return self.leases.assign(now_s, trainer, slots, self._needed() if slots else 0)
 
     def _take_evaluation(self, now_s: float, trainer: PeerID, message: Evaluated) -> list[Effect]:
-        """Take the loss of a held-out microbatch, from the trainer it was assigned to only."""
+        """Record the loss of a validation microbatch, if its sender holds the lease."""
         bit = self.settings.microbatches + message.microbatch
         known = message.microbatch < self.settings.evaluation_microbatches
         if message.step != self.leases.step or not known:
@@ -362,9 +362,9 @@ class Leader:
             return [Blame(peer, "counted microbatches that the step does not have")]
         before = self._members.reports.get(peer)
         if peer in self._reducers.done and (before is None or before.counted != report.counted):
-            return []  # its gradient stands still now: what says otherwise is late, or a lie
+            return []  # its gradient is frozen, so a different report is late or false
         if before == report:
-            return []  # nothing new, so nothing to decide; time alone is reviewed by the tick
+            return []  # no new information; the tick handles timeouts
         if counted and not report.synced:
             # If believed, it could commit a step that no member applied (seed 513).
             return self._dispute(now_s, member, "counted without the state of its stage")
@@ -396,7 +396,7 @@ class Leader:
         return self.distrust(now_s, awaited) if upheld else []
 
     def _dispute(self, now_s: float, member: Member, reason: str) -> list[Effect]:
-        """Leave out what a member claims, and have it fenced."""
+        """Exclude a member's tally, blame it, and have it fenced."""
         self._members.coverage.dispute(member)
         return [Blame(member.peer, reason), *self._review(now_s)]
 
@@ -411,7 +411,7 @@ class Leader:
         """Decide whether to change the membership, reduce, or keep waiting."""
         if self.phase is Phase.PROPOSING:
             return []
-        if self._hold_back(now_s, urgent=True):  # for all we know before we have looked
+        if self._hold_back(now_s, urgent=True):  # assume urgency until the members are checked
             return []
         gone = self._members.unresponsive(now_s)
         if self._hold_back(now_s, urgent=bool(gone)):
@@ -424,7 +424,7 @@ class Leader:
         if self._members.can_decide_without(gone | late):
             gone, late = gone | late, set()
         elif not self._members.can_decide_without(gone):
-            # They cannot all be gone and decide it. If they are not, but cut off, to remove them would end the run.
+            # The rest are no quorum. The silent ones may only be partitioned, and removing them would end the run.
             self.heard_too_few = True
             self._reduce_since_s = now_s  # members that return get the full time to reduce
             return []
@@ -471,7 +471,7 @@ class Leader:
         return late and self.phase is Phase.REDUCING
 
     def _is_stuck(self, now_s: float) -> bool:
-        """Tell whether a reduction does not end by itself."""
+        """Return whether the all-reduce cannot finish without intervention."""
         incomplete = self.phase is Phase.REDUCING and not self._members.coverage.complete
         return incomplete or self._reduces_for_too_long(now_s)
 
@@ -533,7 +533,7 @@ class Leader:
         return self._ask_to_reduce()
 
     def _pause_s(self, now_s: float) -> float:
-        """How long to wait for those that have not reduced before they are asked again."""
+        """Return the delay before Reduce is repeated to unfinished members."""
         return min(self.settings.heartbeat_s, max(_REPEAT_S, now_s - self._reduce_since_s))
 
     def _take_reduced(self, now_s: float, peer: PeerID, message: Reduced) -> list[Effect]:
@@ -546,12 +546,12 @@ class Leader:
         return self._review(now_s) if self._reducers.take(peer, message) else []
 
     def _are_missed(self, now_s: float, gone: Collection[PeerID]) -> bool:
-        """Return whether the reduction waits for a lost member. Usually the others already have its contribution."""
+        """Return whether the all-reduce waits for a lost member. Usually the others already have its contribution."""
         late = now_s - self._reduce_since_s > self.settings.silence_s
         return late or any(peer in gone for peer in self._reducers.stuck.values())
 
     def _conclude(self, now_s: float, gone: set[PeerID]) -> list[Effect]:
-        """End a reduction: commit the step, without those that are gone, unless a gradient turned out to be of no use."""
+        """End the all-reduce. Propose the step without the members in `gone`, or a fence if a gradient is unusable."""
         useless = (
             self._members.broken() | self._members.starved(now_s) | self._reducers.in_disagreement()
         )
@@ -573,7 +573,7 @@ class Leader:
         return []
 
     def _step_record(self, now_s: float, gone: set[PeerID]) -> Record:
-        """Build the record that commits the step that all members but those gone have reduced."""
+        """Build the record that commits a step, which all members except those in `gone` have reduced."""
         losses = self.evaluated.values() if self._evaluating() else ()
         # Unlike the initial state, the state of this step cannot be rebuilt from the seed.
         let_go = set(self._members.free_to_leave(gone=gone, step=self._record.step + 1))
@@ -596,7 +596,7 @@ class Leader:
         )
 
     def _mean_loss(self) -> float | None:
-        """Per token; held within what a record can say, whatever the last stage's members report.
+        """Return the mean loss per token, clamped to a record's range regardless of what the last stage reports.
 
         A lost member's losses are unknown, so the mean then covers only the other members' microbatches.
         """
@@ -623,7 +623,7 @@ class Leader:
 
     def _take_accepted(self, peer: PeerID, message: Accepted) -> list[Effect]:
         if message.ballot != self.ballot:
-            return []  # what we proposed when we led this record before
+            return []  # a reply to this node's earlier ballot for this record
         self._accepted.add(peer)
         enough = 2 * len(self._accepted) >= len(self._view)
         if enough and self._proposal is not None and self._view.is_quorum(self._accepted):
@@ -640,7 +640,7 @@ class Leader:
             self._trainers.set_pace(now_s, pace)
         elif now_s < self._beat_at_s:
             return [Send(peer, self._heartbeat()) for peer in sorted(ungreeted) if pace > 1]
-        # A little early, so that a tick that comes early does not cost a whole further one.
+        # Schedule it slightly early, so that an early tick does not delay it by a whole interval.
         self._beat_at_s = now_s + (pace - 0.5) * self.settings.heartbeat_s
         return self._heartbeats()
 

@@ -24,7 +24,7 @@ _DOUBLINGS_MAX: Final = 6
 
 
 def first_generation(index: int, ballot_round: int) -> int:
-    """Return a number above every generation of an older index, or of an earlier round of this one."""
+    """Return a generation above all those of earlier indices, and of earlier rounds of this index."""
     return ((index << _ROUND_BITS) + min(ballot_round, (1 << _ROUND_BITS) - 1)) << _COUNTER_BITS
 
 
@@ -84,7 +84,7 @@ class Leases:
     def raise_generation(self, generation: int) -> None:
         """Move to a new index, so that later leases outrank any that a rival leader assigned under an older one."""
         self._generation = max(self._generation, generation)
-        self._none_overdue_until_s = -math.inf  # what is needed may have changed
+        self._none_overdue_until_s = -math.inf  # the needed set may have changed
 
     def held(self) -> int:
         """The microbatches that some trainer holds."""
@@ -200,7 +200,7 @@ class Leases:
 
 
 def _lowest(ids: int, count: int) -> int:
-    """Choose the `count` lowest microbatches of a set."""
+    """Return the `count` lowest microbatches of a set."""
     chosen = 0
     while ids and count > 0:
         low = ids & -ids

@@ -27,7 +27,7 @@ class LostMajority:
         self._over: set[Member] = set()
 
     def back(self, record: Record, peer: PeerID, incarnation: int) -> bool:
-        """A peer is back in this life; return whether the others that our newest record names are no quorum any more."""
+        """Record that a peer returned with this incarnation. Return whether the record's other members are no longer a quorum."""
         member = record.view.find(peer)
         if member is None or member.incarnation == incarnation:
             return False
@@ -37,7 +37,7 @@ class LostMajority:
 
 
 LOST_SILENCES: Final = 20.0
-"""So long a holder that was only cut off is waited for: what it has is newer than any disk."""
+"""How long to wait, in `silence_s`, for a replica that may only be partitioned. Its state is newer than any checkpoint."""
 
 
 class LostStages:
@@ -53,17 +53,17 @@ class LostStages:
         self._since_s: float | None = None
 
     def back(self, peer: PeerID, stages: Collection[int]) -> None:
-        """A peer is back from its disk, on which it has checkpoints of these stages."""
+        """Record that a peer has returned with checkpoints of these stages."""
         self._on_disk.pop(peer, None)
         if len(self._on_disk) >= MEMBERS_MAX:
             del self._on_disk[next(iter(self._on_disk))]
         self._on_disk[peer] = frozenset(stages)
 
     def are_due(self, now_s: float, record: Record, lost: Collection[int]) -> bool:
-        """Tell whether it is time to go back: these stages are lost, and members have all of them on their disks.
+        """Return whether to roll back: the wait for the lost stages is over, and members have checkpoints of all of them.
 
         Args:
-          lost: as the leader sees it now; none when we do not lead.
+          lost: The stages whose state no member has. Empty unless this node is the leader.
         """
         found = {stage for m in record.members for stage in self._on_disk.get(m.peer, ())}
         if not lost or not found.issuperset(lost):

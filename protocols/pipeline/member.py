@@ -90,7 +90,7 @@ from murmura.protocols.pipeline.view import (
 
 NO_MAJORITY: Final = "no majority"
 _ANYBODY_SENDS: Final = (JoinWanted, WorkWanted, Evaluated, RecordsWanted, Records)
-"""No sign of life of a member: a node that lost its memory sends them too, and its former self is dead."""
+"""These do not show that a member is alive: a restarted node sends them too, although its former incarnation has ended."""
 
 
 class Ledger:
@@ -133,7 +133,7 @@ class Ledger:
         self.record: Record | None = None
         self.view = View(())
         self.member: Member | None = None
-        """Our own entry in the newest view we know; None as a non-member."""
+        """This node's entry in the newest known view, or None for a non-member."""
         self.tally = Tally(1, settings.microbatches)
         self.lead: Leader | None = None
         self.synced = False
@@ -141,10 +141,10 @@ class Ledger:
         self.asked_to_stay = False
         """This node wants to leave, but holds the last copy of its stage and must keep serving."""
         self.stopped = False
-        """We take part in no further step."""
+        """This node takes part in no further step."""
         self.broken = False
         self.speed = 0.0
-        """Microbatches a second that this node could do at its stage, as it is measured; 0 while it is not."""
+        """This node's measured throughput at its stage, in microbatches per second; 0 until it is measured."""
         self.expelled: str | None = None
         self.waiting_because = ""
         self._rng = rng
@@ -179,7 +179,7 @@ class Ledger:
     def _new_candidacy(self) -> Candidacy:
         return Candidacy(self.me, self.settings, self._pulse, self._rng)
 
-    # --- what the shell asks ---
+    # --- interface to the shell ---
 
     @property
     def leader_peer(self) -> PeerID | None:
@@ -188,7 +188,7 @@ class Ledger:
 
     @property
     def lacks_majority(self) -> bool:
-        """Tell whether we are a member that can decide nothing, since too few others answer."""
+        """Whether this node is a member that cannot decide anything, because too few others respond."""
         if self.member is None:
             return False
         if self.lead is not None:
@@ -197,7 +197,7 @@ class Ledger:
 
     @property
     def owes_step(self) -> bool:
-        """Tell whether the others may commit a step that we have reduced, or have done so: it is decided by the next record."""
+        """Whether this member has reduced a step that the next record may commit, or may already have committed."""
         return self.member is not None and self._reducing.is_told
 
     @property
@@ -211,9 +211,9 @@ class Ledger:
         return sources.is_contact(peer) or peer in self.view or peer == sources.pointed_to
 
     def why_not_entitled(self, grant: Grant, ids: int) -> Refusal | None:
-        """Say why a grant, whose signature is valid, does not entitle to have these counted, settled or claimed here.
+        """Return why a validly signed grant does not allow counting, settling or claiming these microbatches, or None.
 
-        Only asked about the step that is counted now.
+        The grant must be for the current step.
         """
         assert self.record is not None
         if ids & ~unpack_ids(grant.ids):
@@ -221,7 +221,7 @@ class Ledger:
         if grant.lead in self._leads:
             return None
         if grant.generation >= first_generation(self.record.index, self._promised.round):
-            # Assigned since, perhaps by a leader that we have not heard of yet.
+            # A newer lease, possibly from a leader that this node does not know yet.
             return Refusal(
                 "step-ahead", "the lease is from a leader that this node does not know yet", 0.05
             )
@@ -230,12 +230,12 @@ class Ledger:
         )
 
     def start(self) -> list[Effect]:
-        """Return the effects of having been created; call once."""
+        """Return the initial effects. Call this once."""
         effects, self._startup = self._startup, []
         return effects
 
     def handle(self, event: Event) -> list[Effect]:
-        """Take one event; return what to do, in order."""
+        """Handle one event, and return its effects in order."""
         if self.expelled is not None:
             return []
         match event:
@@ -322,7 +322,7 @@ class Ledger:
         peer: PeerID,
         message: Prepare | Promise | Reduce | Reduced | ReduceStuck | Accept | Accepted | Refused,
     ) -> list[Effect]:
-        """Messages that decide record n + 1: only among members, only about that record."""
+        """Handle a consensus message. Only members' messages about record n + 1 take effect."""
         if self.record is None or self.member is None:
             return self._asked_as_outsider(peer, message.index)
         if message.index > self.record.index + 1:
@@ -330,7 +330,7 @@ class Ledger:
                 self._early = peer, message
             return self._fall_behind(now_s, peer)
         if message.index <= self.record.index:
-            # A late answer needs no reply; a late question comes from someone who lacks the record.
+            # A late reply is ignored. A late request shows that its sender lacks the record.
             asks = isinstance(message, Prepare | Reduce | Accept)
             return self._records_for(peer, message.index) if asks else []
         if peer not in self.view or message.ballot.round > ROUND_MAX:
@@ -372,7 +372,7 @@ class Ledger:
         return effects + self._to_leader(now_s, peer, message)
 
     def _notice_join(self, now_s: float, peer: PeerID, message: JoinWanted) -> list[Effect]:
-        """A member asks to join: it does not know that it is one, or it is the leader and has lost its memory."""
+        """Handle a join request from a member that is unaware of its admission, or that has restarted and may be the leader."""
         known = self.view.find(peer)
         assert known is not None
         assert self.record is not None
@@ -383,23 +383,23 @@ class Ledger:
         return self._point_to_leader(peer)
 
     def _point_to_leader(self, peer: PeerID) -> list[Effect]:
-        """Redirect, unless we are only a candidate ourselves, or the asker is the one we would name."""
+        """Redirect a peer to the leader, unless this node is a candidate or that peer is the leader."""
         assert self.record is not None
         if self._promised.peer in (self.me, peer):
             return []
         return [Send(peer, Heartbeat(self.record.index, self._digest, self._promised))]
 
     def _to_leader(self, now_s: float, peer: PeerID, message: LeaderMessage) -> list[Effect]:
-        """Let our leader half take a message, and learn the record it may decide by it."""
+        """Pass a message to the leader role, and learn any record that it decides."""
         if self.lead is None:
             return []
         effects = self.lead.received(now_s, peer, message)
         return effects + self._after_leader(now_s)
 
     def _after_leader(self, now_s: float) -> list[Effect]:
-        """Learn what our leader half has decided, and tell it."""
+        """Learn and broadcast the record that the leader role has decided, if any."""
         assert self.lead is not None
-        if not self.lead.calm:  # what it has asked for may have to be repeated
+        if not self.lead.calm:  # its requests may need repeating
             again_s = min(self.lead.wake_at_s, now_s + self.settings.heartbeat_s)
             self._next_beat_s = min(self._next_beat_s, again_s)
         decided = self.lead.take_decided()
@@ -456,7 +456,7 @@ class Ledger:
         return effects
 
     def _records_as_outsider(self, now_s: float, peer: PeerID, message: Records) -> list[Effect]:
-        """Any newer record is news; one that admits this incarnation makes us a member, and ends the reading."""
+        """Learn all newer records, stopping at one that admits this incarnation."""
         effects: list[Effect] = []
         for record in message.records:
             problem = shape_verdict(record, self.settings)
@@ -476,7 +476,7 @@ class Ledger:
         return [Send(p, wanted) for p in asked]
 
     def _learn(self, now_s: float, record: Record) -> list[Effect]:
-        """Take a decided record: leave, apply, admit, discard, as it says."""
+        """Apply a decided record, which may commit a step, or admit, fence or remove this member."""
         before, last = self.member, self.record
         effects: list[Effect] = [Learned(record)]
         if before is not None and record.commits_step:
@@ -503,11 +503,11 @@ class Ledger:
         self.lead = None
         early, self._early = self._early, None
         if early is not None and early[1].index == record.index + 1:
-            # The others would wait for us until the leader asks again.
+            # Otherwise the others would wait until the leader repeats its request.
             return effects + self._about_next_record(now_s, *early)
         same_leader = last is not None and last.lead == record.lead
         if same_leader and not record.commits_step and member == before and not self.leaving:
-            return effects  # it knows what we have counted, and asks again with its next heartbeat
+            return effects  # the leader has this tally, and its next heartbeat prompts a report
         return effects + self._report()
 
     def _adopt(self, now_s: float, record: Record) -> None:
@@ -532,7 +532,7 @@ class Ledger:
         self._pulse.watch(now_s, [record.lead])
 
     def _open_tally(self, record: Record, member: Member, *, admitted: bool) -> list[Effect]:
-        """Count on, or from zero: in a new step, as a joining peer, or fenced."""
+        """Keep the tally, or reset it for a new step, an admission or a fence."""
         fenced = member.since == record.index and not admitted
         effects: list[Effect] = []
         if admitted or record.step + 1 != self.tally.step:
@@ -546,7 +546,7 @@ class Ledger:
         if admitted and record.index > 0:
             present = HeldState(member.stage, record.step, record.epoch)
             self.synced = record.step == self.settings.first_step or self.holds == present
-            self.holds = None  # from here on the state we had is the stage's, or is given up
+            self.holds = None  # the held state is now either in use or abandoned
         if (admitted and record.index > 0) or (fenced and not self.synced):
             replicas = self.view.replicas(member.stage)
             donors = tuple(m.peer for m in replicas if m.since < record.index)
@@ -592,13 +592,13 @@ class Ledger:
         )
 
     def _report(self) -> list[Effect]:
-        """Tell the leader what we have counted."""
+        """Report the tally to the leader."""
         if self.member is None or self.leader_peer is None:
             return []
         return [Send(self.leader_peer, self._tally_report())]
 
     def _own_speed(self) -> Speed | None:
-        """Return what a leader makes use of in this run, if it is known."""
+        """Return this member's throughput report, if it is measured and the run is rebalanced."""
         speed = min(self.speed, SPEED_MAX)
         if self.settings.rebalance_s <= 0 or speed < SPEED_MIN or not self.synced:
             return None
@@ -620,7 +620,7 @@ class Ledger:
         if message.ballot > self._promised:
             self._follow(message.ballot)
         if message.ballot == self._promised:
-            self._sources.claimants.clear()  # our leader knows of nothing newer
+            self._sources.claimants.clear()  # the leader knows of no newer record
             self._candidacy.calm()
             self._pulse.set_pace(now_s, message.pace)
             self.asked_to_stay = message.stay
@@ -640,14 +640,14 @@ class Ledger:
             self._promised = message.ballot
         if message.ballot.peer == peer or self.observer or self.leaving:
             return []
-        # Two that do not lead may each take the other for the leader: to follow both would never end.
+        # Two non-leaders may redirect to each other, so limit how often a redirect is followed.
         if now_s < self._redirected_s + self.settings.heartbeat_s / 2:
             return []
         self._redirected_s = now_s
         return [Send(message.ballot.peer, self._join_wanted())]
 
     def _follow(self, ballot: Ballot) -> None:
-        """Promise a ballot: nothing below it is accepted any more."""
+        """Promise a ballot, and refuse lower ones from now on."""
         self._promised = ballot
         self._leads.add(ballot.peer)
         self._candidacy.saw(ballot)
@@ -678,7 +678,7 @@ class Ledger:
         if self.stopped or self._reducing.is_asked(message.ballot):
             return []
         start = self._reducing.start(message, self.me, self.member.stage, self.view, self.tally)
-        # When the leader had an older report of ours, the present one makes it ask again.
+        # If the leader had an outdated tally, a new report makes it ask again.
         return [start] if start is not None else self._report()
 
     def _reduce_failed(self, event: ReduceFailed) -> list[Effect]:
@@ -696,7 +696,7 @@ class Ledger:
         return [Send(peer, Accepted(message.index, message.ballot))]
 
     def _why_not_accept(self, peer: PeerID, message: Accept) -> str | None:
-        """Check a proposed record against what we know ourselves."""
+        """Return why a proposed record conflicts with the local state, or None."""
         assert self.record is not None
         record = message.record
         if message.ballot < self._promised:
@@ -709,7 +709,7 @@ class Ledger:
         return problem
 
     def _why_not_commit(self, record: Record) -> str | None:
-        """Check that our own part of a step is as we counted it, and that we could apply it."""
+        """Check that a step record lists this member's tally, and names a reduced gradient that it holds."""
         assert self.member is not None
         if record.counted.get(self.me, 0) != self.tally.counted:
             return "this member has counted other microbatches"
@@ -731,7 +731,7 @@ class Ledger:
         return self._maybe_stand(now_s)
 
     def _maybe_stand(self, now_s: float) -> list[Effect]:
-        """Stand for leader when the present one is suspected, after a delay that grows with our rank."""
+        """Start an election if the leader is suspected, after a delay that grows with this member's rank."""
         if self.record is None or self.member is None or self.lead is not None:
             return []
         if not self._candidacy.is_due(now_s, self._promised.peer, self.view):
@@ -797,7 +797,7 @@ class Ledger:
         self._next_beat_s = now_s + self.settings.heartbeat_s
         if self.record is None or self.member is None:
             return self._knock(now_s)
-        # Hearts beat so slowly while there is nothing to do that looking half as often as they beat sees each in time.
+        # Idle heartbeats are slow enough that ticking twice per heartbeat is sufficient.
         self._next_beat_s = now_s + self.settings.heartbeat_s * max(1, self._pulse.pace // 2)
         if self._sources.is_left_behind(now_s, self.view):
             return self._expel("missed more records than members keep")
@@ -813,7 +813,7 @@ class Ledger:
         return JoinWanted(self.incarnation, self.wanted_stage, self.holds, self.fits)
 
     def _knock(self, now_s: float) -> list[Effect]:
-        """As a non-member, ask the next contact to admit us; as an observer, to name the leader."""
+        """Ask the next contact for admission or, as an observer, for the leader."""
         if self.leaving and self.holds is None:
             return []
         knows_leader = self.record is not None and not self._pulse.suspects(

@@ -27,13 +27,13 @@ from murmura.protocols.pipeline.view import (
 )
 
 _NEWCOMERS_MAX: Final = MEMBERS_MAX
-"""Waiting for one record; the others ask again."""
+"""The limit on pending join requests. Further peers retry."""
 _DISTRUST_SILENCES: Final = 60
-"""So long the others do without a member that computed something wrong; each time for twice as long."""
+"""How long a member with wrong results stays evicted, in `silence_s`. It doubles each time."""
 _ACCUSED_STEPS: Final = 1000
 """A rejected gradient is remembered for this long."""
 _FENCE_DOUBLINGS_MAX: Final = 2
-"""What a member claims in vain is done by nobody until it is fenced: its trainer believes it (seed 51)."""
+"""Kept low: a trainer believes a disputed claim, so its microbatch is not recomputed until the fence (seed 51)."""
 
 
 class Membership:
@@ -67,14 +67,14 @@ class Membership:
         """The set of all training microbatches of a step."""
         return (1 << self.settings.microbatches) - 1
 
-    # --- what they say ---
+    # --- reports ---
 
     def begin(self, now_s: float, record: Record, *, fresh_step: bool) -> None:
-        """Go on with the members of a new record."""
+        """Update the state for the members of a new record."""
         before, view = self._view, record.view
         self._record, self._view = record, view
         for member in view.members:
-            if member.since == record.index:  # whatever was thought of its former self
+            if member.since == record.index:  # clear any suspicion of its earlier membership
                 self._pulse.heard(now_s, member.peer)
                 self._patience.let_in(now_s, member.peer)
                 report = self.reports.get(member.peer)
@@ -93,9 +93,9 @@ class Membership:
         self._recount()
 
     def _recount(self) -> None:
-        """Build from the reports what is kept up to date with each further one.
+        """Rebuild the staffing and the coverage from the reports.
 
-        What was disputed before comes last, so that it does not become the first claim.
+        Disputed tallies are added last, so that they do not become the first claim.
         """
         statuses = (self._status(member) for member in self._view.members)
         self._staffing = Staffing(
@@ -114,13 +114,13 @@ class Membership:
                     self.coverage.add(member, unpack_ids(report.counted))
 
     def take_report(self, member: Member, report: TallyReport) -> None:
-        """Believe a report."""
+        """Record a member's report."""
         self.reports[member.peer] = report
         self.coverage.add(member, unpack_ids(report.counted))
         self._staffing.put(self._status(member))
 
     def is_news(self, before: TallyReport | None, report: TallyReport) -> bool:
-        """Tell whether a report may ask for a decision. Most say that a member counted more, or that it is there as before."""
+        """Return whether a report may require a decision. Most only extend a tally or confirm that a member is alive."""
         if before is None:
             if report.leaving or report.broken or len(self.reports) == len(self._view):
                 return True
@@ -135,7 +135,7 @@ class Membership:
             self._staffing.put(self._status(member))
 
     def _status(self, member: Member) -> MemberStatus:
-        """What is known of a member."""
+        """Return a member's status."""
         report = self.reports.get(member.peer)
         speed = self._speeds.get(member.peer)
         if report is None or report.index < member.since:
@@ -151,44 +151,44 @@ class Membership:
         )
 
     def tallies(self) -> tuple[MemberTally, ...]:
-        """Return what each has counted, if nobody disputes it."""
+        """Return the undisputed, non-empty tallies."""
         disputed = self.coverage.disputed
         reports = ((p, self.reports.get(p)) for p in self._view if p not in disputed)
         return tuple(MemberTally(p, r.counted) for p, r in reports if r is not None and r.counted)
 
     def counted_by(self, peer: PeerID) -> int:
-        """Return how many microbatches a member says that it has counted."""
+        """Return the number of microbatches that a member has reported."""
         report = self.reports.get(peer)
         return unpack_ids(report.counted).bit_count() if report is not None else 0
 
     def lost_stages(self) -> list[int]:
-        """List the stages that have members, none of whom has the state; those not heard yet may have it."""
+        """List the stages whose state no member has, except those with a member that has not reported yet."""
         unheard = {m.stage for m in self._view.members if m.peer not in self.reports}
         return [s for s in self._staffing.stateless() if s not in unheard]
 
-    # --- who comes ---
+    # --- admissions ---
 
     def is_admitted(self, peer: PeerID, join: JoinWanted) -> bool:
         member = self._view.find(peer)
         return member is not None and member.incarnation == join.incarnation
 
     def knock(self, now_s: float, peer: PeerID, join: JoinWanted) -> bool:
-        """Somebody asks to be admitted. Returns whether that may change anything."""
+        """Record a request to join, and return whether it may change the membership."""
         if not self._distrust.may_come(now_s, peer):
             return False
         if len(self.joiners) < _NEWCOMERS_MAX and self._patience.may_come(now_s, peer):
             self.joiners[peer] = join
         return True
 
-    # --- who goes ---
+    # --- removals ---
 
     def distrust(self, now_s: float, peer: PeerID) -> None:
-        """A member computes something else than others do: go on without it for a while."""
+        """Mark a member for temporary eviction, because its results differ from the others'."""
         self._distrust.let_in(now_s, peer)
         self._found_false.add(peer)
 
     def accuse(self, now_s: float, peers: Collection[PeerID]) -> None:
-        """Note whose gradients were rejected. Once may be an accident; the second time evicts."""
+        """Record the members whose gradients were rejected. The first rejection may be an accident, and the second evicts."""
         step = self._record.step
         recent = {p: at for p, at in self._accused_at.items() if step - at < _ACCUSED_STEPS}
         for peer in sorted(recent.keys() & peers):
@@ -196,7 +196,7 @@ class Membership:
         self._accused_at = recent | dict.fromkeys(peers, step)
 
     def unresponsive(self, now_s: float) -> set[PeerID]:
-        """Members to remove now: silent, back without their memory, or found to compute something wrong."""
+        """Return the members to remove now: those that are silent, have restarted, or produced wrong results."""
         gone = {
             member.peer
             for member in self._view.members
@@ -210,7 +210,7 @@ class Membership:
         return gone
 
     def is_replaceable(self, peer: PeerID, gone: Collection[PeerID] = ()) -> bool:
-        """Tell whether a member's stage keeps its state without it and those that are `gone`."""
+        """Return whether a member's stage keeps its state without that member and those in `gone`."""
         member = self._view.find(peer)
         replicas = self._staffing.staying(member.stage) if member is not None else ()
         return any(s.synced and s.member.peer not in (peer, *gone) for s in replicas)
@@ -223,17 +223,17 @@ class Membership:
         return len(stages) == self.settings.stages
 
     def contribute(self, gone: set[PeerID]) -> bool:
-        """Tell whether the step needs some of these, for what they counted or for their stage."""
+        """Return whether the step needs any member in `gone`, for its tally or to keep a stage staffed."""
         counted = any(p in gone and report.counted for p, report in self.reports.items())
         return counted or not self.can_staff_without(gone)
 
     def must_stay(self, leaving: Collection[PeerID]) -> set[PeerID]:
-        """Those of the leaving members that are the only ones who could give their stage's state to another."""
+        """Return the leaving members whose stage's state no remaining member has."""
         found = [m for p in leaving if (m := self._view.find(p)) is not None]
         return {m.peer for m in found if not self._staffing.may_leave(self._status(m))}
 
     def free_to_leave(self, *, gone: Collection[PeerID], step: int) -> list[PeerID]:
-        """Members that want to leave and hold no state of `step` that nobody else has; `gone`, who perhaps has it, does not count."""
+        """Return the leaving members whose state of `step` is also held by others. Members in `gone` do not count as holders."""
         leaving = [
             p
             for p, report in self.reports.items()
@@ -243,24 +243,26 @@ class Membership:
             return []
         nobody_stays = all(p in gone or p in leaving for p in self._view)
         if nobody_stays and self.joiners:
-            return []  # whoever comes in now may take over what we have
+            return []  # a joining peer may take over their state
         staying = (member for member in self._view.members if member.peer not in gone)
         staffing = self._staffing.of(staying, step=step)
         found = ((p, self._view.find(p)) for p in leaving)
         return [p for p, m in found if m is not None and staffing.may_leave(self._status(m))]
 
     def leaving_now(self, gone: Collection[PeerID]) -> set[PeerID]:
-        """Members that go before the step's end: those that counted nothing, or all when nobody stays to finish it."""
+        """Return the members to release before the step ends: those that counted nothing, or all if none stays to finish it."""
         free = set(self.free_to_leave(gone=gone, step=self._record.step))
         if len(free) == len(self._view):
             return free
         return {peer for peer in free if not self.reports[peer].counted}
 
-    # --- who starts the step again ---
+    # --- fences ---
 
     def to_fence(self, now_s: float, *, is_stuck: bool) -> set[PeerID]:
-        """Whom to let start the step again now. One that was fenced lately waits a while, its claims left out, each time for
-        longer: it could end every reduction by breaking or claiming anew. But if a reduction does not end without it, now.
+        """Return the members to fence now.
+
+        A recently fenced member backs off exponentially, with its claims excluded, because it could otherwise abort
+        every all-reduce with a new failure or claim. It is fenced at once if the all-reduce is stuck.
         """
         useless = self.coverage.disputed | self.broken()
         if not is_stuck:
@@ -268,7 +270,7 @@ class Membership:
         return useless | self.starved(now_s)
 
     def broken(self) -> set[PeerID]:
-        """Members whose gradient is of no use."""
+        """Return the members whose gradient is unusable."""
         return {
             peer
             for peer, report in self.reports.items()
@@ -276,9 +278,9 @@ class Membership:
         }
 
     def starved(self, now_s: float) -> set[PeerID]:
-        """Joining peers whose fetch failed while somebody can still give the state.
+        """Return the joining peers whose fetch failed although a replica still has the state.
 
-        A fetch may fail as soon as it begins, so one that keeps failing begins again more and more rarely.
+        A fetch may fail immediately, so repeated failures back off exponentially.
         """
         starved = set()
         for peer, report in self.reports.items():
@@ -290,10 +292,10 @@ class Membership:
                     starved.add(peer)
         return starved
 
-    # --- who moves ---
+    # --- moves ---
 
     def to_move(self, gone: set[PeerID], *, replicas: int) -> dict[PeerID, int]:
-        """Name a member to send at once to a stage whose last members leave, when all are known."""
+        """Choose a member to move at once to a stage that is short of replicas. All members must have reported."""
         leaving = any(report.leaving for report in self.reports.values())
         unstaffed = not self._view.staffed(self.settings.stages, replicas)
         if (
@@ -308,8 +310,8 @@ class Membership:
         return dict([move]) if move is not None else {}
 
     def _to_move_after_step(self, now_s: float, gone: set[PeerID]) -> dict[PeerID, int]:
-        """A step's end is when moving costs no work: all gradients start from zero anyway."""
-        if self.joiners:  # they go where they are needed most
+        """Choose the moves at the end of a step, when all gradients are reset and no work is lost."""
+        if self.joiners:  # joining peers are placed where they are needed most
             return {}
         move = self._staffing.reinforce()
         if move is not None:
@@ -330,7 +332,7 @@ class Membership:
     def after_changes(
         self, gone: set[PeerID], fenced: set[PeerID], moved: dict[PeerID, int]
     ) -> tuple[Member, ...]:
-        """Return the members after a record that changes them; joining peers are among them."""
+        """Return the members after a view record, including the joining peers."""
         index = self._record.index + 1
         members = changed(self._view.members, index, gone=gone, fenced=fenced, moved=moved)
         staffing = self._staffing.of(members, step=self._record.step)
@@ -351,7 +353,7 @@ def changed(
     fenced: set[PeerID],
     moved: dict[PeerID, int],
 ) -> list[Member]:
-    """Return the members after record `index`; whoever is fenced or moved is marked with it."""
+    """Return the members after record `index`. Those that are fenced or moved get it as their `since`."""
     found = []
     for member in members:
         if member.peer in gone:
@@ -365,5 +367,5 @@ def changed(
 
 
 def _situation(report: TallyReport) -> tuple[bool, bool, bool]:
-    """What a report says apart from the count."""
+    """Return a report's status flags."""
     return report.synced, report.leaving, report.broken

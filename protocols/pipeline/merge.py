@@ -25,7 +25,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Fork, Record, shape_problem
 
 CALL_SILENCES: Final = 2.0
-"""How often those that were not there are looked for, in `silence_s`."""
+"""The interval between calls to absent members, in `silence_s`."""
 _ANSWER_SILENCES: Final = 0.25
 
 
@@ -62,17 +62,17 @@ class Merge:
         self._stages = stages
         self._next_call_s = now_s
         self._answered_s: dict[PeerID, float] = {}
-        """When those that a word was about were last answered."""
+        """When each peer of another history was last answered."""
 
     @property
     def wake_at_s(self) -> float:
         return self._next_call_s
 
     def tick(self, now_s: float, ours: Record, *, majority: bool) -> list[MergeEffect]:
-        """Look for those that our history has begun without; without a majority for anybody that we were in a run with.
+        """Contact the members that were absent at a fork or, without a majority, all current and absent members.
 
         Args:
-          majority: whether our run has one, so that it goes on.
+          majority: Whether this history has a majority, and so can make progress.
         """
         if now_s < self._next_call_s:
             return []
@@ -85,10 +85,10 @@ class Merge:
     def told(
         self, now_s: float, ours: Record, peer: PeerID, theirs: Record, *, majority: bool
     ) -> list[MergeEffect]:
-        """Somebody says that it is in a run with this newest record.
+        """Handle a peer's claim that it is in a history whose newest record is `theirs`.
 
         Args:
-          majority: whether our run has one, so that it goes on.
+          majority: Whether this history has a majority, and so can make progress.
         """
         if shape_problem(theirs, stages=self._stages) is not None or peer not in theirs.view:
             return []
@@ -102,7 +102,7 @@ class Merge:
         return []
 
     def _answer(self, now_s: float, peer: PeerID) -> list[MergeEffect]:
-        """Ours stays: theirs has to know of it. Bounded, since two that are as long would answer each other for ever."""
+        """Tell a peer that this history continues. Rate-limited, because two equally long ones would answer each other forever."""
         self._answered_s = {
             known: at_s
             for known, at_s in self._answered_s.items()
@@ -115,18 +115,18 @@ class Merge:
 
 
 def gives_way(ours: Record, theirs: Record, *, speaker: PeerID) -> bool:
-    """Tell whether the run of our record ends because that of theirs goes on, of which the speaker is a member."""
+    """Return whether the history of `ours` loses to that of `theirs`, as reported by its member `speaker`."""
     own = _parted(ours, theirs)
     if speaker not in _absent(own) or speaker not in theirs.view:
         return False
     other = _parted(theirs, ours)
     if not other:
-        return True  # theirs has had a majority all the time
+        return True  # theirs has always had a majority
     return (theirs.step, other[0].epoch) > (ours.step, own[0].epoch)
 
 
 def _parted(record: Record, other: Record) -> tuple[Fork, ...]:
-    """Return the words that have begun the history of `record` since it parted from that of `other`, oldest first."""
+    """Return the forced terms in the history of `record` since it diverged from that of `other`, oldest first."""
     common = {fork.epoch for fork in other.forks}
     return tuple(fork for fork in record.forks if fork.epoch not in common)
 

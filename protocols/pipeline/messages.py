@@ -39,7 +39,7 @@ from murmura.protocols.schema import (
 LEDGER_SERVICE: Final = "ledger"
 SPEED_MIN: Final = 1e-6
 SPEED_MAX: Final = 1e6
-"""Microbatches a second: no machine is outside of these, and their sum leaves a float its digits."""
+"""In microbatches per second. The bounds cover any machine, and keep floating-point sums precise."""
 
 ReasonText = Annotated[str, Size(0, 200)]
 Stages = Annotated[tuple[Annotated[int, Range(0, 1023)], ...], Size(0, 1024)]
@@ -54,9 +54,9 @@ class Heartbeat:
     digest: Digest
     ballot: Ballot
     pace: Annotated[int, Range(1, 16)] = 1
-    """I beat once in so many heartbeats, since there is nothing to do: suspect me that much later."""
+    """The factor by which the heartbeat interval is stretched while the run is idle. The receiver scales its timeout by it."""
     stay: bool = False
-    """To a leaving member: nobody else holds your stage's state yet, so go on serving until somebody does."""
+    """To a leaving member: keep serving until another member holds your stage's state."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class TallyReport:
     synced: bool = True
     """False while this member is still fetching its stage's state."""
     leaving: bool = False
-    """It drains: keep it for the step in progress if that is free, then let it go."""
+    """The member is draining. Keep it for the current step if that costs nothing, and then release it."""
     broken: bool = False
     """Its gradient of this step cannot be used (device error, non-finite), or its fetch failed: fence it."""
     fits: Stages = ()
@@ -99,7 +99,7 @@ class Records:
 
     records: Annotated[tuple[Record, ...], Size(0, 64)]
     newest: Natural = 0
-    """Index of the newest record the sender knows: ask again when it is not among these."""
+    """The index of the sender's newest record. If it is not among these, request the rest."""
     cut: bool = False
     """The sender no longer keeps the first records that were asked for."""
 
@@ -111,7 +111,7 @@ class HeldState:
     stage: Annotated[int, Range(0, 1023)]
     step: Natural
     epoch: Natural = 0
-    """In which it was committed: a step may come again in a later one."""
+    """The term in which the step was committed. A later term may repeat the step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +170,7 @@ class Reduced:
     gradient_hash: Digest
     squared_norm: Annotated[float, Range(0.0)]
     loss_sum: Annotated[float, Range(-1e11, 1e11)]
-    """Over the microbatches I counted (65,536 at most), last stage only; 0 elsewhere."""
+    """The sum over this member's counted microbatches (at most 65,536) at the last stage, and 0 elsewhere."""
     state_hash: Annotated[bytes, Size(0, 32)] = b""
 
 
@@ -217,9 +217,9 @@ class WorkWanted:
     step: Natural
     slots: Annotated[int, Range(0, 4096)]
     holding: IdSet
-    """Training microbatches, and after them (from bit `microbatches` on) the held-out ones."""
+    """Training microbatches, followed by validation microbatches from bit `microbatches`."""
     seen: Natural = 0
-    """The newest lease generation received; what was assigned later is still on its way."""
+    """The newest lease generation received. Later leases are still in flight."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,18 +231,18 @@ class Lease:
     generation: Natural
     """Later leases of the same microbatch have a higher one; members refuse work under a lower one."""
     ids: IdSet
-    """Bits from `microbatches` on are held-out ones, to run forward through the parameters of step - 1."""
+    """Bits from `microbatches` upward are validation microbatches, evaluated with the parameters of step - 1."""
     fresh: bool
-    """Nobody can have worked on them before: the members need not be asked."""
+    """These microbatches were never assigned before, so they need no claim."""
     lost: IdSet = b""
-    """These, which you say you hold, another trainer has by now: stop working on them."""
+    """Microbatches that you reported but that another trainer now holds. Stop working on them."""
     counted: Annotated[tuple[MemberTally, ...], Size(0, MEMBERS_MAX)] = ()
-    """Of what is not fresh: who said that it counted it."""
+    """If the lease is not fresh, the members' reported tallies of its microbatches."""
     signature: Signature = b""
-    """Of the grant (protocols.pipeline.grants) that is in this lease. The driver signs what its core assigns."""
+    """The signature of this lease's grant (`grants`). The shell signs the leases that its core assigns."""
 
     def grant(self, leader: PeerID) -> Grant:
-        """Return what the trainer shows to members."""
+        """Return the grant that the trainer presents to members."""
         return Grant(leader, self.step, self.generation, self.ids, self.signature)
 
 
@@ -278,14 +278,14 @@ _TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
 
 
 def encode_message(message: Message) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
+    """Encode a message as {"tag": ..., "body": {...}}."""
     has_added = isinstance(message, JoinWanted | TallyReport | Promise)
     body = encode_for_peers(message) if has_added else encode(message)
     return {"tag": _TAG_OF[type(message)], "body": body}
 
 
 def decode_message_untrusted(data: Any) -> Message:
-    """Check and build one message. Raises RemoteProtocolError only."""
+    """Validate and decode one message. Raises RemoteProtocolError only."""
     if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
         raise RemoteProtocolError("a ledger message is a map of tag and body")
     shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
@@ -306,7 +306,7 @@ def encode_announcement(announcement: Announcement) -> bytes:
 
 
 def decode_announcement_untrusted(data: bytes) -> Announcement:
-    """Check and build one. Raises RemoteProtocolError only."""
+    """Validate and decode an announcement. Raises RemoteProtocolError only."""
     if len(data) > ANNOUNCEMENT_BYTES_MAX:
         raise RemoteProtocolError("an announcement is longer than any can be")
     try:

@@ -10,10 +10,12 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import View
 
 _SETTLE_SILENCES: Final = 3.0
-"""How long others that may come back are waited for once a quorum is there."""
+"""How long to wait for further nodes once a quorum is present, in `silence_s`."""
 _NEWER_SILENCES: Final = 15.0
-"""The same, when somebody has a part of a newer step: who is still away may have the rest, as after an evening on which
-people left one after the other. A run whose peer never returns loses half a minute by it."""
+"""The same wait if part of a newer step is present.
+
+Absent nodes may have the rest, as when they were stopped one by one. This costs half a minute if they never return.
+"""
 _NAMES_SHOWN: Final = 4
 
 
@@ -34,17 +36,17 @@ class Muster:
         return self.members.is_quorum(self.voting)
 
     def patience_silences(self, *, newer: bool) -> float:
-        """Return how long to wait for more, in `silence_s`, since somebody came last; not at all when nobody is missing.
+        """Return how long to wait after the last arrival, in `silence_s`; 0 if no node is missing.
 
         Args:
-          newer: there is a part of a newer step than the one to go on from.
+          newer: Part of a step newer than the one to resume from is present.
         """
         if not self._away({*self.members, *self.others} if newer else self.members):
             return 0.0
         return _NEWER_SILENCES if newer else _SETTLE_SILENCES
 
     def no_majority(self) -> str:
-        """Say who is missing for a decision, and the way out."""
+        """Describe the members that are missing for a quorum, and how to resume without them."""
         away = self._away(self.members)
         mute = len(self.members) - len(away) - len([p for p in self.voting if p in self.members])
         unreadable = f", {mute} cannot read their vote files" if mute else ""
@@ -54,7 +56,7 @@ class Muster:
         )
 
     def no_stages(self, lacking: str) -> str:
-        """Say who may have what is lacking."""
+        """Describe the absent nodes that may have the missing stages."""
         away = self._away({*self.members, *self.others})
         return (
             f"{lacking}; still missing{_named(away)}"
@@ -67,7 +69,7 @@ class Muster:
 
 
 def _named(peers: Collection[PeerID]) -> str:
-    """Name some peers for people, as the end of a sentence; of many the first."""
+    """Format the first few peers as the end of a message."""
     if not peers:
         return ""
     shown = ", ".join(peer.short for peer in sorted(peers)[:_NAMES_SHOWN])

@@ -13,7 +13,7 @@ from murmura.protocols.ids import PeerID
 
 _DOUBLINGS_MAX: Final = 6
 _PEERS_MAX: Final = 4096
-"""Beyond it those let in longest ago are forgotten: non-members cannot fill the table."""
+"""Beyond this, the oldest admissions are forgotten, so that non-members cannot fill the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Patience:
         self._let_in: dict[PeerID, _LetIn] = {}
 
     def let_in(self, now_s: float, peer: PeerID) -> None:
-        """Note an admission."""
+        """Record an admission."""
         before = self._let_in.pop(peer, None)
         lately = before is not None and now_s - before.at_s < 2 * self._wait_after(before)
         times = before.times + 1 if before is not None and lately else 1
@@ -47,7 +47,7 @@ class Patience:
             del self._let_in[next(iter(self._let_in))]
 
     def may_come(self, now_s: float, peer: PeerID) -> bool:
-        """Tell whether a peer may be let in now."""
+        """Return whether a peer may be admitted now."""
         before = self._let_in.get(peer)
         return before is None or now_s - before.at_s >= self._wait_after(before)
 

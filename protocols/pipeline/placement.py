@@ -24,9 +24,9 @@ class MemberStatus:
     synced: bool
     leaving: bool
     counted: int
-    """Microbatches in its gradient: what moving it would throw away."""
+    """The number of microbatches in its gradient, which a move would discard."""
     speed: float | None = None
-    """Microbatches a second that it could do, as it says itself."""
+    """Its self-reported throughput, in microbatches per second."""
     fits: tuple[int, ...] = ()
     """The stages that it can hold; empty for any."""
 
@@ -35,7 +35,7 @@ class MemberStatus:
 
 
 def unknown(member: Member, speed: float | None = None) -> MemberStatus:
-    """What is known of a member that has not reported yet: it is taken to have what it was admitted with."""
+    """Return the status of a member that has not reported yet. It is assumed to fit only its assigned stage."""
     return MemberStatus(
         member, synced=False, leaving=False, counted=0, speed=speed, fits=(member.stage,)
     )
@@ -77,12 +77,12 @@ class Staffing:
         self._leaving: list[dict[PeerID, MemberStatus]] = [{} for _ in range(stages)]
         self._speeds = [0.0] * stages
         self._measured = [0] * stages
-        """Of those that stay: their speeds together, and how many have one."""
+        """Per stage, over the staying members: their total throughput, and how many are measured."""
         for status in statuses:
             self.put(status)
 
     def put(self, status: MemberStatus) -> None:
-        """Take a further member into account, or what is known of one by now. It has not changed its stage."""
+        """Add a member, or update its status. Its stage must not have changed."""
         stage, peer = status.member.stage, status.member.peer
         group, other = self._staying, self._leaving
         if status.leaving:
@@ -99,7 +99,7 @@ class Staffing:
             self._measured[status.member.stage] += sign
 
     def of(self, members: Iterable[Member], *, step: int) -> Staffing:
-        """Return the staffing by these members; one that has been marked anew since has counted nothing, and holds nothing."""
+        """Return the staffing for these members. One that was since admitted, fenced or moved has no tally and no state."""
         statuses = (self._find(member) or unknown(member) for member in members)
         return Staffing(
             statuses,
@@ -118,10 +118,10 @@ class Staffing:
         found = found or self._leaving[member.stage].get(member.peer)
         return found if found is not None and found.member == member else None
 
-    # --- how fast they are ---
+    # --- throughput ---
 
     def speed(self, stage: int) -> float:
-        """Return what the members of a stage do together; who has not been measured is taken for as fast as the others are."""
+        """Return a stage's total throughput. Unmeasured members are assumed to have the mean throughput."""
         unmeasured = len(self._staying[stage]) - self._measured[stage]
         return self._speeds[stage] + unmeasured * self._typical
 
@@ -138,16 +138,16 @@ class Staffing:
         return list(self._staying[stage].values())
 
     def is_settled(self, stage: int) -> bool:
-        """Tell whether all members of a stage stay, have its state, and have said how fast they are."""
+        """Return whether all members of a stage are staying, have its state, and have reported their throughput."""
         staying = self._staying[stage].values()
         if self._leaving[stage] or self._measured[stage] < len(staying):
             return False
         return all(status.synced for status in staying)
 
-    # --- who hosts what ---
+    # --- placement ---
 
     def stage_for(self, join: JoinWanted) -> int:
-        """Return the stage whose present state the joining peer holds, its own wish, or the slowest one that fits it."""
+        """Return the stage whose current state a joining peer holds, else its preferred stage, else the slowest that fits it."""
         if (
             join.holds is not None
             and (join.holds.epoch, join.holds.step) == (self.epoch, self.step)
@@ -160,7 +160,7 @@ class Staffing:
         return min(fitting or range(self.stages), key=self.speed)
 
     def may_leave(self, leaver: MemberStatus) -> bool:
-        """Tell whether nothing is lost with a leaving member: its stage's state is held by one that stays."""
+        """Return whether a member can leave without loss, for example because a staying member holds its stage's state."""
         if not leaver.synced or self._is_initial or not any(self._staying):
             return True
         return any(status.synced for status in self._staying[leaver.member.stage].values())
@@ -175,10 +175,10 @@ class Staffing:
         ]
 
     def rescue(self, *, replicas: int = 1) -> tuple[PeerID, int] | None:
-        """Name a member to move at once, to a stage that nobody else will serve.
+        """Choose a member to move at once to a stage that would otherwise have too few replicas.
 
         Args:
-          replicas: how many each stage must have; more than one only before the run has begun.
+          replicas: The number required per stage. It exceeds one only before the run has started.
         """
         for stage in range(self.stages):
             has_donor = self._is_initial or any(s.synced for s in self._leaving[stage].values())
@@ -207,7 +207,7 @@ class Staffing:
         return next(((peer, target) for peer, target in moves if peer is not None), None)
 
     def reinforce(self) -> tuple[PeerID, int] | None:
-        """Name a member to move at a step's end, to a stage that one more loss would end. One fetch at a time."""
+        """Choose a member to move, at the end of a step, to a stage with a single replica. Only one fetch runs at a time."""
         if any(self._leaving) or any(not s.synced for g in self._staying for s in g.values()):
             return None
         for stage in range(self.stages):

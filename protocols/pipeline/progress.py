@@ -18,16 +18,16 @@ from murmura.protocols.schema import Natural
 
 PROGRESS_SERVICE: Final = "progress"
 RATE_MIN: Final = 16 * 1024
-"""Bytes per second. Anything slower is a trickle, and runs out of time."""
+"""The lowest accepted rate, in bytes per second. Slower transfers time out."""
 _PASSES: Final = 3
-"""Over each layer: forward, recomputation, backward."""
+"""Passes over each layer: forward, recomputation and backward."""
 _LAYER_MATRICES: Final = 16
-"""Of width x width, where the run does not count its parameters. A transformer layer has 12."""
+"""The width x width matrices assumed per layer if the run has no parameter count. A transformer layer has 12."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProgressReport:
-    """Member -> leader, while a record takes long."""
+    """Member -> leader: my progress, sent while the next record is slow to arrive."""
 
     op: Literal["report"] = "report"
     index: Natural
@@ -35,7 +35,7 @@ class ProgressReport:
     working: IdSet = b""
     """Microbatches that it has worked on since its last report."""
     reduced_bytes: Natural = 0
-    """Received or hashed for the next record, in total."""
+    """The total bytes received or hashed for the next record."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,7 @@ class ProgressQuery:
 
 
 def progress_call_untrusted(data: Any) -> ProgressReport | ProgressQuery:
-    """Check and build a call of the service. Raises RemoteProtocolError only."""
+    """Validate and decode a call to the `progress` service. Raises RemoteProtocolError only."""
     if isinstance(data, dict) and data.get("op") == "query":
         return call_untrusted(ProgressQuery, data)
     return call_untrusted(ProgressReport, data)

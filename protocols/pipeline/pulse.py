@@ -12,7 +12,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.links import IsRelayed, nobody_is_relayed
 
 PEERS_MAX: Final = 32768
-"""Twice the members a run may have. Beyond it the longest silent are forgotten, so non-members cannot fill the table."""
+"""Twice the limit on a run's members. Beyond it, the longest-silent peers are forgotten, so non-members cannot fill the table."""
 _RELAYED_SILENCES: Final = 4
 """A relayed connection breaks with its relay, and for each attempt at hole punching. Waiting for the
 next one costs less than removing the member and admitting it again."""
@@ -30,7 +30,7 @@ class Pulse:
     def __init__(self, silence_s: float, is_relayed: IsRelayed = nobody_is_relayed) -> None:
         self.is_relayed = is_relayed
         self._relayed: set[PeerID] = set()
-        """When they were last heard."""
+        """The peers that were relayed at the time of their last message."""
         self.silence_s = silence_s
         self._pace = 1
         self._heard_s: dict[PeerID, float] = {}
@@ -49,7 +49,7 @@ class Pulse:
         self._pace = pace
 
     def heard(self, now_s: float, peer: PeerID) -> None:
-        self._heard_s.pop(peer, None)  # and in again as the newest
+        self._heard_s.pop(peer, None)  # reinserted as the newest entry
         self._heard_s[peer] = now_s
         self._down.discard(peer)
         if self.is_relayed(peer):
@@ -60,7 +60,7 @@ class Pulse:
             self.forget(next(iter(self._heard_s)))
 
     def down(self, peer: PeerID) -> None:
-        """The transport lost the peer and could not reach it again: suspect it until it is heard."""
+        """Suspect a peer that the transport lost and could not reach again, until its next message."""
         if peer in self._heard_s and peer not in self._relayed:
             self._down.add(peer)
 
@@ -68,7 +68,7 @@ class Pulse:
         return len(self._heard_s)
 
     def watch(self, now_s: float, peers: Iterable[PeerID]) -> None:
-        """Start the clock of peers never heard from."""
+        """Start the timers of peers that have sent nothing yet."""
         for peer in peers:
             self._heard_s.setdefault(peer, now_s)
 
@@ -91,5 +91,5 @@ class Pulse:
         )
 
     def silence(self, now_s: float, peer: PeerID) -> float:
-        """Seconds since the peer was heard; 0 for one never watched."""
+        """Return the seconds since a peer's last message, or 0 if it is not watched."""
         return now_s - self._heard_s.get(peer, now_s)

@@ -31,11 +31,11 @@ class Reducers:
         self._stages = stages
         self.done: dict[PeerID, Reduced] = {}
         self.stuck: dict[PeerID, PeerID] = {}
-        """Who says so -> who does not give it what it needs."""
+        """Maps each blocked member to the peer that it reports as blocking it."""
         self.given_up: Collection[PeerID] = ()
-        """Who is gone while the others go on reducing."""
+        """The lost members without which the others continue the all-reduce."""
         self.advanced_s = -math.inf
-        """Until when the reduction is known to have made progress."""
+        """The time up to which the all-reduce is known to have made progress."""
         self._progress: dict[PeerID, tuple[int, float]] = {}
 
     def advanced(self, now_s: float, peer: PeerID, byte_count: int, *, since_s: float) -> None:
@@ -47,15 +47,15 @@ class Reducers:
             self.advanced_s = max(self.advanced_s, until_s)
 
     def take(self, peer: PeerID, message: Reduced) -> bool:
-        """Note that a member is done; tell whether nobody is waited for any more."""
+        """Record that a member has finished, and return whether all awaited members have."""
         self.done[peer] = message
         self.stuck.pop(peer, None)
         return len(self.done) + len(self.given_up) >= len(self._view)
 
     def all_but(self, gone: Collection[PeerID]) -> bool:
-        """Tell whether all are done but those that are gone: what these contributed the others hold by now.
+        """Return whether all members except those in `gone` have finished, and so hold their contributions.
 
-        Where there are replicas, two have to agree on the bytes.
+        In a replicated stage, at least two replicas must have finished, so that their hashes can be compared.
         """
         if len(self.done) + len(gone) < len(self._view):
             return False
@@ -67,12 +67,12 @@ class Reducers:
         )
 
     def at(self, stage: int) -> list[Reduced]:
-        """Return what those of a stage hold that are done."""
+        """Return the results of a stage's finished replicas."""
         replicas = self._view.replicas(stage)
         return [self.done[m.peer] for m in replicas if m.peer in self.done]
 
     def commits(self) -> tuple[StageCommit, ...]:
-        """Return what the record of the step says of each stage, once somebody is done everywhere."""
+        """Return each stage's entry in the step record. Every stage must have a finished replica."""
         found = []
         squares = [min(self.at(s)[0].squared_norm, _SQUARED_NORM_MAX) for s in range(self._stages)]
         for stage in range(self._stages):
@@ -96,7 +96,7 @@ class Reducers:
         return found
 
     def in_disagreement(self) -> set[PeerID]:
-        """Members of stages whose replicas report different bytes, damaged on the way: all of them start the step again."""
+        """Return all replicas of the stages whose results differ, as after corruption in transit. They must restart the step."""
         first: dict[int, Reduced] = {}
         split = set()
         for member in self._view.members:
@@ -106,11 +106,11 @@ class Reducers:
         return {m.peer for m in self._view.members if m.stage in split}
 
     def late(self, disputed: set[PeerID]) -> set[PeerID]:
-        """Whom a reduction that does not end has to do without: whom the others are stuck on, else who has not answered.
+        """Return the members to drop from a stuck all-reduce: the one that blocks the others, or else the unfinished ones.
 
-        That one member cannot get something of another that has reduced itself may as well be its own fault; of the late
-        ones those whose claims were left out have no part in it. Where too few would be left to decide without them, they
-        start the step again: what they are asked to reduce may be what they never counted (seed 478).
+        A single complaint about a finished member is ignored unless it is the leader's, since its sender may be at
+        fault. Disputed members contribute nothing, so they are chosen last. If the rest would be no quorum, the chosen
+        members are fenced instead: they may have been asked to reduce microbatches that they never counted (seed 478).
         """
         late = {m.peer for m in self._view.members if m.peer not in self.done} - {self._me}
         votes = Counter(self.stuck.values())
@@ -123,7 +123,7 @@ class Reducers:
 
 
 def _alike(one: Reduced, other: Reduced) -> bool:
-    """Tell whether two replicas hold the same; they may add up the norm of the same bytes in different orders."""
+    """Return whether two replicas hold the same gradient. Their norms may differ slightly, with the order of summation."""
     same_norm = math.isclose(one.squared_norm, other.squared_norm, rel_tol=1e-6)
     return (
         one.gradient_hash == other.gradient_hash

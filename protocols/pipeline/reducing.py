@@ -16,7 +16,7 @@ from murmura.protocols.pipeline.view import Ballot, View
 
 
 class Reducing:
-    """The reduction requested for the next record, and its results."""
+    """The all-reduce requested for the next record, and its results."""
 
     __slots__ = ("_asked", "_finished", "_hashes")
 
@@ -26,31 +26,31 @@ class Reducing:
         self._hashes: set[bytes] = set()
 
     def holds(self, gradient_hash: bytes) -> bool:
-        """Tell whether the shell has this reduced gradient."""
+        """Return whether the shell has this reduced gradient."""
         return gradient_hash in self._hashes
 
     def answer_to(self, ballot: Ballot) -> Reduced | None:
-        """Return what we told, or would tell, the leader of this ballot."""
+        """Return the finished result for the leader of this ballot, if any."""
         done = self._finished
         return done if done is not None and done.ballot == ballot else None
 
     @property
     def is_told(self) -> bool:
-        """Whether a leader has heard that we hold the reduced gradient: the others may commit the step from now on."""
+        """Whether this member has reported its reduced gradient, so that the others may commit the step."""
         return self._finished is not None
 
     def stop(self) -> None:
-        """Abandon the reduction in progress, so that its result is not reported."""
+        """Abandon the all-reduce in progress, so that its result is not reported."""
         self._asked = None
 
     def is_asked(self, ballot: Ballot) -> bool:
-        """Tell whether a reduction under this ballot is in progress."""
+        """Return whether an all-reduce under this ballot is in progress."""
         return self._asked is not None and self._asked.ballot == ballot
 
     def start(
         self, message: Reduce, me: PeerID, stage: int, view: View, tally: Tally
     ) -> StartReduce | None:
-        """Freeze and begin; None when the leader does not know what we have counted, and must ask again."""
+        """Freeze the tally and start the all-reduce. Return None if the leader's copy of the tally is outdated."""
         assigned = message.counted
         if message.step != tally.step or tally.busy or assigned.get(me, 0) != tally.counted:
             return None
@@ -63,7 +63,7 @@ class Reducing:
         )
 
     def finished(self, event: ReduceFinished) -> Reduced | None:
-        """Take the result of the reduction that was asked for last; None for any other."""
+        """Record the result of the latest requested all-reduce. Return None for any other."""
         if not self._is_about(event.index, event.ballot):
             return None
         if not is_rejection(event.gradient_hash):
@@ -79,7 +79,7 @@ class Reducing:
         return self._finished
 
     def failed(self, event: ReduceFailed) -> bool:
-        """Give up on the present reduction: the leader's next Reduce starts it again. Returns whether it was present."""
+        """Abandon the current all-reduce, which the leader's next Reduce restarts. Return whether the event was about it."""
         if not self._is_about(event.index, event.ballot):
             return False
         self._asked = None

@@ -38,7 +38,7 @@ def outvoted(hashes: Mapping[PeerID, bytes], leader: PeerID) -> set[PeerID]:
     """Return the replicas that most others of their stage accuse, or else the leader.
 
     Args:
-      hashes: what each replica of one stage has reported.
+      hashes: The hash that each replica of one stage has reported.
     """
     by_tag = {_tag(peer): peer for peer in hashes}
     accusers: dict[PeerID, set[PeerID]] = defaultdict(set)

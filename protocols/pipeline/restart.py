@@ -89,9 +89,9 @@ from murmura.protocols.pipeline.view import (
 )
 
 TERM_GAP: Final = 1024
-"""Indices left out between two terms: more than any member may be ahead of the newest record that is known."""
+"""The gap in record indices between two terms. It exceeds how far any member can be ahead of the newest known record."""
 _PRESENT_BEATS: Final = 6
-"""A peer that was not heard for so many beats is gone again."""
+"""A peer counts as absent after this many heartbeat intervals of silence."""
 _TRY_SILENCES: Final = 4.0
 _JOIN_SILENCES: Final = 20.0
 
@@ -110,7 +110,7 @@ class _Try:
     until_s: float
     promises: dict[PeerID, RestartPromise] = dataclasses.field(default_factory=dict)
     record: Record | None = None
-    """What we propose, once a quorum has promised."""
+    """The proposal, once a quorum has promised."""
     accepted: set[PeerID] = dataclasses.field(default_factory=set)
 
 
@@ -120,9 +120,9 @@ class _Plan:
 
     step: int
     holders: Mapping[PeerID, int]
-    """Peer -> stage, of those with the file that most have."""
+    """Peer -> stage, for the peers that have their stage's most common file."""
     newer: bool = False
-    """Somebody has a part of a newer step."""
+    """Some node has part of a newer step."""
 
 
 class Restart:
@@ -160,7 +160,7 @@ class Restart:
         self._vote = disk.vote
         self._may_vote = disk.may_vote
         self._replies: deque[Tell] = deque()
-        """What waits for its vote to be on disk, oldest first."""
+        """The replies that wait for their votes to be persisted, oldest first."""
         self._backs: dict[PeerID, tuple[float, Back]] = {}
         self._try: _Try | None = None
         self._round_seen = disk.vote.promised.round if disk.vote is not None else 0
@@ -168,7 +168,7 @@ class Restart:
         self._not_before_s = now_s
         self._join_until_s = math.inf
         self._told_by: PeerID | None = None
-        """Who said that the run goes on."""
+        """The peer that reported that the run is in progress."""
         self._next_beat_s = now_s
         if gives_way:
             self._join(now_s)
@@ -179,15 +179,15 @@ class Restart:
 
     @property
     def members(self) -> View:
-        """Who decides how the run goes on."""
+        """The members that decide how the run resumes."""
         return _voters(self._newest)
 
     def listens_to(self, peer: PeerID) -> bool:
-        """Tell whether this peer decides with us, or may have something to go on from."""
+        """Return whether a peer is a voter, or may have a checkpoint to resume from."""
         return peer in self._circle.others or peer in self.members
 
     def handle(self, event: Event) -> list[Effect]:
-        """Take one event; return what to do, in order."""
+        """Handle one event, and return its effects in order."""
         if isinstance(event, VoteWritten):
             return self._written(event)
         if self.phase is Phase.DONE:
@@ -203,7 +203,7 @@ class Restart:
             case _:
                 assert_never(event)
 
-    # --- what others say ---
+    # --- messages ---
 
     def _heard(self, now_s: float, peer: PeerID, message: RestartMessage) -> list[Effect]:
         if isinstance(message, Running) and self._ends(peer, message.record):
@@ -236,7 +236,7 @@ class Restart:
             return []
         known = self._backs.get(peer)
         if known is not None and known[1].incarnation > back.incarnation:
-            return []  # late, from a life that is over
+            return []  # a late message from an earlier incarnation
         if known is None or known[1].incarnation != back.incarnation:
             self._last_came_s = now_s
         self._backs[peer] = now_s, back
@@ -244,12 +244,12 @@ class Restart:
         if is_news and (peer in self.members or goes_on_from(back.newest, self._newest)):
             self._learn(back.newest)
         if self.phase is Phase.JOINING and peer == self._told_by:
-            self.phase = Phase.WAITING  # the run that it told us of does not go on
+            self.phase = Phase.WAITING  # the run that it reported has stopped
             return [Join(False)]
         return []
 
     def _is_impossible(self, record: Record) -> bool:
-        """Tell whether it is none of this run's, or one after which no term could be numbered."""
+        """Return whether a record is invalid for this run, or leaves no room to number another term."""
         return (
             is_too_far(record.epoch, self._newest.epoch)
             or record.index > INDEX_MAX - TERM_GAP
@@ -257,7 +257,7 @@ class Restart:
         )
 
     def _learn(self, newest: Record) -> None:
-        """There is a newer record: its members decide, and what was tried before is void."""
+        """Adopt a newer record. Its members become the voters, and the current ballot is abandoned."""
         self._before |= frozenset(self.members)
         self._circle.learned(self.members)
         self._newest = newest
@@ -280,7 +280,7 @@ class Restart:
         self.waiting_because = "the run is in progress: joining it as a new peer"
 
     def _ends(self, peer: PeerID, record: Record) -> bool:
-        """Tell whether our history ends because another one goes on, which is longer."""
+        """Return whether this node's history loses to the one that a peer reports."""
         if self.phase is not Phase.WAITING:
             return False
         if self._is_impossible(record):
@@ -288,7 +288,7 @@ class Restart:
         return gives_way(self._newest, record, speaker=peer)
 
     def _decided(self, now_s: float, record: Record) -> list[Effect]:
-        """A first record of a term. If it does not name us as we are now, its members decide what follows."""
+        """Handle the first record of a term. If it does not name this incarnation, its members decide the next term."""
         if _order(record) <= _order(self._newest):
             return []
         if self._is_impossible(record):
@@ -300,7 +300,7 @@ class Restart:
         return [NoteTerm(record)]
 
     def _begin(self, record: Record) -> list[Effect]:
-        """Become a member, if this record names us in this life, and we have what it goes on from."""
+        """Become a member, if the record names this incarnation and this node has the checkpoint that it resumes from."""
         member = record.view.find(self.me)
         if member is None or member.incarnation != self._incarnation:
             return []
@@ -313,7 +313,7 @@ class Restart:
     # --- acceptor ---
 
     def _asked(self, peer: PeerID, asked: RestartPrepare | RestartAccept) -> list[Effect]:
-        """Promise or accept, unless we have promised more. Nobody who goes, or has gone, on with the run votes."""
+        """Promise or accept, unless a higher ballot was promised. A node that is joining or has resumed does not vote."""
         if self.phase is not Phase.WAITING or asked.epoch != self._newest.epoch + 1:
             return []
         if not self._may_vote or self.me not in self.members:
@@ -343,7 +343,7 @@ class Restart:
         return self._write(vote, Tell(peer, reply))
 
     def _present_vote(self) -> Vote | None:
-        """Return our vote for the next term; those for terms that have begun are history."""
+        """Return this node's vote for the next term. Votes for terms that have started are obsolete."""
         vote = self._vote
         return vote if vote is not None and vote.epoch == self._newest.epoch + 1 else None
 
@@ -399,7 +399,7 @@ class Restart:
         return self._announce(now_s, trying.record)
 
     def _propose(self, now_s: float) -> list[Effect]:
-        """With promises of a quorum: propose what may have been decided, else what those present can go on from."""
+        """Once a quorum has promised, propose the record that may have been decided, or else one from the present checkpoints."""
         trying = self._try
         assert trying is not None
         if not self.members.is_quorum(trying.promises):
@@ -429,7 +429,7 @@ class Restart:
         return told + self._decided(now_s, record)
 
     def _first_record(self, plan: _Plan, *, alone: bool = False) -> Record:
-        """Return what the next term begins with. Alone, an operator's word begins it, and those who are not there are named."""
+        """Return the first record of the next term. If `alone`, the term is forced, and its fork lists the absent members."""
         newest = self._newest
         term, forks = newest.epoch + 1, newest.forks
         if alone:
@@ -520,9 +520,9 @@ class Restart:
         )
 
     def _stand(self, now_s: float, plan: _Plan, muster: Muster) -> list[Effect]:
-        """Propose when it is our turn: the smaller our PeerID among those who can, the sooner.
+        """Start a ballot after a delay that grows with the rank of this PeerID among the voters that hold the step.
 
-        Without a quorum an operator has told us to go on: then there is nobody to ask.
+        Without a quorum, the operator has forced the term, so it starts without a vote.
         """
         ranked = sorted(peer for peer in plan.holders if peer in self.members)
         rank = ranked.index(self.me) if self.me in ranked else len(ranked)
@@ -542,7 +542,7 @@ class Restart:
         return [peer for peer in self._backs if peer in self.members]
 
     def _repeat(self, trying: _Try) -> list[Effect]:
-        """Ask those again who have not answered."""
+        """Repeat the request to the voters that have not answered."""
         term = self._newest.epoch + 1
         if trying.record is None:
             silent = [peer for peer in self._voters_back() if peer not in trying.promises]
@@ -551,10 +551,10 @@ class Restart:
         silent = [peer for peer in trying.promises if peer not in {*trying.accepted, self.me}]
         return [Tell(peer, accept) for peer in silent]
 
-    # --- which step ---
+    # --- choosing the step ---
 
     def _counts(self, offer: Offer) -> bool:
-        """Tell whether a checkpoint is of the history that the newest record ends."""
+        """Return whether a checkpoint belongs to the newest record's history."""
         if offer.step > self._settings.steps or offer.stage >= self._settings.stages:
             return False
         if offer.epoch > self._newest.epoch or is_overtaken(self._newest, offer.epoch, offer.step):
@@ -562,7 +562,7 @@ class Restart:
         return is_of_history(self._newest, offer.epoch, offer.step)
 
     def _plan(self, now_s: float) -> _Plan | None:
-        """Return the newest step of which every stage is there; None, and say what is missing, when there is none."""
+        """Return the newest step for which every stage is present. If there is none, set `waiting_because` and return None."""
         offers = {peer: back.claims for peer, (_, back) in self._backs.items()}
         offers[self.me] = self._offers
         by_step: dict[tuple[int, int, bytes], dict[PeerID, Offer]] = {}
@@ -588,7 +588,7 @@ class Restart:
 
 
 def _voters(record: Record) -> View:
-    """Return who decides what follows on a record: its members, else those who left last, by this very record."""
+    """Return the voters after a record: its members or, if it has none, the peers that it released."""
     if record.members:
         return record.view
     return View(tuple(Member(peer, 0, 0, record.index) for peer in sorted(record.let_go)))
@@ -599,7 +599,7 @@ def _order(record: Record) -> tuple[int, int]:
 
 
 def _of_most(offers: Mapping[PeerID, Offer]) -> dict[PeerID, int]:
-    """Return peer -> stage of those whose file is the one that most have of its stage; of equally many the smaller hash."""
+    """Return peer -> stage for the peers that have their stage's most common file. The smaller hash breaks ties."""
     votes: dict[int, Counter[bytes]] = {}
     for offer in offers.values():
         votes.setdefault(offer.stage, Counter())[offer.root] += 1

@@ -27,18 +27,18 @@ class Disk:
     """What a returning node finds on its disk."""
 
     newest: Record
-    """By term and index, of its journal, its checkpoints and its vote."""
+    """The newest record by term and index, from the journal, the checkpoints and the vote."""
     before: tuple[PeerID, ...] = ()
-    """Who was a member when it began."""
+    """The members before the term of `newest` started."""
     others: tuple[PeerID, ...] = ()
-    """Who else may have something to go on from: all that were members since the oldest claim."""
+    """The peers that may have usable checkpoints: all members since this node's oldest one."""
     claims: tuple[Offer, ...] = ()
-    """Newest first."""
+    """This node's checkpoints, newest first."""
     vote: Vote | None = None
     may_vote: bool = True
-    """False when there is a vote that cannot be read: nobody knows what this node has promised."""
+    """False if the vote file is unreadable, so that this node's promises are unknown."""
     incarnation: int | None = None
-    """As whom it took part in a life that ended before it had begun or joined: still the same one."""
+    """The incarnation to reuse, if the previous process ended before it resumed or joined the run."""
 
 
 # --- events ---

@@ -13,7 +13,7 @@ from murmura.protocols.pipeline.view import Ballot, Digest, Index, Record
 from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 OFFERS_MAX: Final = 64
-"""Checkpoints that one node names: far more than it keeps of one part."""
+"""The limit on one node's offers. It far exceeds the checkpoints kept per part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,11 +23,11 @@ class Offer:
     stage: Annotated[int, Range(0, 1023)]
     step: Index
     epoch: Natural
-    """Of the record that committed the step."""
+    """The term of the record that committed the step."""
     lineage: Digest
-    """Of that record: equal only where the whole history before is."""
+    """The digest of that record. Equal digests imply equal histories."""
     root: Digest
-    """Hash of the file: replicas have equal ones."""
+    """The hash of the file, which is the same for all replicas."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,10 +36,10 @@ class Back:
 
     incarnation: Natural
     newest: Record
-    """The last record I know: its members decide how the run goes on."""
+    """The sender's newest record, whose members decide how the run resumes."""
     claims: Annotated[tuple[Offer, ...], Size(0, OFFERS_MAX)]
     may_vote: bool = True
-    """False: it cannot read what it has voted, so it does not count for a majority."""
+    """False if the sender cannot read its vote file, and so does not count toward a quorum."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class RestartPromise:
     ballot: Ballot
     accepted_at: Ballot | None
     accepted: Record | None
-    """Under the highest ballot so far. It may have been decided, so it has to be proposed again."""
+    """The record accepted under the highest ballot so far. It may have been decided, so it must be proposed again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,11 +104,11 @@ class GoBack:
     """Leader -> members: a stage's state survives only in checkpoints. End your membership and roll back, as I do."""
 
     index: Index
-    """Of the newest record: members that know a newer one are in a run that went on."""
+    """The index of the leader's newest record. Members that know a newer one ignore the message."""
 
 
 RestartCast: TypeAlias = RestartMessage | GoBack
-"""What may come: those who are back talk among themselves; the last is for those who are not."""
+"""Any message of the service. `GoBack` is for members, and the others are exchanged among returning nodes."""
 
 _TAGS: Final[dict[str, type[Any]]] = {
     "back": Back, "prepare": RestartPrepare, "promise": RestartPromise, "accept": RestartAccept,
@@ -118,12 +118,12 @@ _TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
 
 
 def encode_restart(message: RestartCast) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
+    """Encode a message as {"tag": ..., "body": {...}}."""
     return {"tag": _TAG_OF[type(message)], "body": encode(message)}
 
 
 def decode_restart_untrusted(data: Any) -> RestartCast:
-    """Check and build one message. Raises RemoteProtocolError only."""
+    """Validate and decode one message. Raises RemoteProtocolError only."""
     if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
         raise RemoteProtocolError("a restart message is a map of tag and body")
     shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None

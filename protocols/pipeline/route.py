@@ -53,7 +53,7 @@ class Backoff:
     _failures: int = 0
 
     def wait(self, now_s: float, *, first_s: float, longest_s: float) -> float:
-        """Note a failure; return how long to wait."""
+        """Record a failure, and return how long to wait."""
         pause_s = min(longest_s, first_s * 2.0 ** min(self._failures, 32))
         self._failures += 1
         self.at_s = now_s + max(first_s, pause_s)

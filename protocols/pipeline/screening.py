@@ -1,4 +1,4 @@
-"""Which of the gradients that a replica receives it has to recompute before it accepts them.
+"""Chooses which received gradients a replica must recompute before it accepts them.
 
 Nothing is clipped: an honest spike passes once it is reproduced, so the run still equals one process.
 """
@@ -16,7 +16,7 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 
 _BOUND: Final = 10.0
-"""Per microbatch, in units of the replica's own usual gradient norm."""
+"""The bound on a gradient's norm per microbatch, in units of this replica's usual norm."""
 _HISTORY: Final = 15
 _UNUSUAL_RATIO: Final = 3.0
 _UNUSUAL_COSINE: Final = -0.3
@@ -24,13 +24,13 @@ _PAUSE_STEPS: Final = 16
 _PAUSE_STEPS_MAX: Final = 512
 """After a false alarm, unusual gradients within the bound are ignored for a pause that doubles."""
 _TIME_SHARE: Final = 0.02
-"""Of the run, for random checks. Recomputing one replica's gradient takes about one step."""
+"""The fraction of the run's time spent on random checks. Recomputing one replica's gradient takes about one step."""
 _CHECKED_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observed:
-    """A part of a gradient that a peer sent, compared with the same part of our own."""
+    """A part of a gradient that a peer sent, compared with the same part of the local gradient."""
 
     peer: PeerID
     is_sum: bool
@@ -44,7 +44,7 @@ class Screening:
     """One replica's expectations of its stage's gradients.
 
     Args:
-      rng: must be unpredictable for other peers.
+      rng: Must be unpredictable for other peers.
     """
 
     def __init__(self, rng: random.Random) -> None:
@@ -57,7 +57,7 @@ class Screening:
         self._pause = _PAUSE_STEPS
 
     def begin(self, step: int, own_norm: float, counted: int) -> None:
-        """Start on a reduction, to which we contribute `counted` microbatches."""
+        """Start screening an all-reduce to which this replica contributes `counted` microbatches."""
         self._step, self._counted = step, counted
         self._unit = own_norm / math.sqrt(counted) if counted else 0.0
 
@@ -65,7 +65,7 @@ class Screening:
         """Return the parts that must not be applied unless they are reproduced.
 
         Args:
-          lenient: raise the bound if our own gradient has grown in this step.
+          lenient: Raise the bound if the local gradient has grown in this step.
         """
         usual = median_low(self._units or [self._unit])
         unit = (max(usual, self._unit) if lenient else usual) or math.inf
@@ -77,7 +77,7 @@ class Screening:
         """Choose the contributors to check in this step; usually none.
 
         Args:
-          is_retry: the stage had to compute this step again.
+          is_retry: The stage had to compute this step again.
         """
         contributors = [part.peer for part in parts if not part.is_sum]
         suspects = self.excessive(parts)
@@ -94,7 +94,7 @@ class Screening:
         return (named + others)[: max(_CHECKED_MAX, len(self.excessive(parts)))]
 
     def accepted(self, parts: Sequence[Observed], *, recomputed: bool) -> None:
-        """Learn from a reduction that passed."""
+        """Update the expectations after an all-reduce that passed."""
         if self.excessive(parts) and self._unit:
             self._units.clear()  # the scale has really changed
         if self._unit:

@@ -21,7 +21,7 @@ from murmura.protocols.pipeline.view import View
 _CONTACTS_MAX: Final = 256
 _FEW_MEMBERS: Final = 3
 _BEHIND_SILENCES: Final = 4
-"""A member that cannot get the records it lacks for this many `silence_s` gives up its place and joins anew."""
+"""A member rejoins if it cannot get its missing records for this long, in `silence_s`."""
 
 
 class Sources:
@@ -40,28 +40,28 @@ class Sources:
         self.settings = settings
         self.announcer = Announcer(settings.silence_s / 2)
         self.contacts: tuple[PeerID, ...] = ()
-        """Whom the directory names."""
+        """The peers listed in the DHT."""
         self.pointed_to: PeerID | None = None
-        """Who is the leader, as somebody says that a non-member listens to."""
+        """The leader, according to a contact of this non-member."""
         self.claimants: set[PeerID] = set()
-        """Who says that there are records we lack, and since when somebody does."""
+        """The peers that claim to know missing records. `behind_since_s` is the time of the first claim."""
         self.behind_since_s = -math.inf
         self._followed_s: dict[PeerID, float] = {}
-        """While somebody says so: when members reported to us, as the leader, that they know of none."""
+        """While there are claimants: when each member last reported to this leader without knowing a later record."""
         self._pulse = pulse
         self._rng = rng
         self._asked_around_s = now_s
         self._next = 0
 
     def found(self, contacts: tuple[PeerID, ...]) -> None:
-        """Take whom the directory names now."""
+        """Replace the contacts with the peers now listed in the DHT."""
         self.contacts = contacts[:_CONTACTS_MAX]
 
     def is_contact(self, peer: PeerID) -> bool:
         return peer in self.contacts or peer in self.announcer.spreaders
 
     def next_contact(self) -> PeerID | None:
-        """Return whom a non-member asks next."""
+        """Return the next contact for a non-member to query."""
         contacts = dict.fromkeys((*self.announcer.spreaders, *self.contacts))
         contacts.pop(self.me, None)
         if not contacts:
@@ -70,21 +70,21 @@ class Sources:
         return list(contacts)[self._next]
 
     def may_ask_around(self, now_s: float) -> bool:
-        """Tell, once per heartbeat, that others may be asked for records."""
+        """Return whether other peers may be queried for records now. This is true at most once per heartbeat."""
         if now_s < self._asked_around_s + self.settings.heartbeat_s:
             return False
         self._asked_around_s = now_s
         return True
 
-    # --- of a member ---
+    # --- members only ---
 
     def whom_to_ask(
         self, now_s: float, claimant: PeerID, view: View, *, cut: bool = False
     ) -> list[PeerID]:
-        """Somebody knows records that we lack: name who is to be asked for them.
+        """Return the peers to query after `claimant` claims to know records that this node lacks.
 
         Args:
-          cut: it no longer has the one that we need.
+          cut: The claimant no longer has the first missing record.
         """
         if claimant in view:
             self._claim(now_s, claimant)
@@ -98,11 +98,11 @@ class Sources:
         if claimant in self.contacts and self._hears_nobody(now_s, view):
             self._claim(
                 now_s, claimant
-            )  # no member is left to ask: perhaps the non-member is right
+            )  # no member responds, so the non-member may be right
         return self._rng.sample(others, min(3, len(others)))
 
     def _claim(self, now_s: float, peer: PeerID) -> None:
-        """Note that somebody who may well know says that there are records we lack."""
+        """Record a credible claim that this node lacks records."""
         if not self.claimants:
             self.behind_since_s = now_s
         self.claimants.add(peer)
@@ -111,21 +111,21 @@ class Sources:
         return all(self._pulse.suspects(now_s, peer) for peer in view if peer != self.me)
 
     def _could_decide_without_us(self, view: View) -> bool:
-        """Tell whether there can be records that we had no part in: else who claims to know some lies."""
+        """Return whether the other members form a quorum. If not, any claim of later records is false."""
         return view.is_quorum([peer for peer in view if peer != self.me])
 
     def followed(self, now_s: float, peer: PeerID) -> None:
-        """A member takes us for its leader, and knows of no later record."""
+        """Record that a member follows this leader and knows of no later record."""
         if self.claimants:
             self._followed_s[peer] = now_s
 
     def caught_up(self) -> None:
-        """A new record was learned."""
+        """Clear the claims after a new record is learned."""
         self.claimants.clear()
         self._followed_s.clear()
 
     def is_left_behind(self, now_s: float, view: View) -> bool:
-        """Tell whether others went on without us, and nobody can tell us how."""
+        """Return whether the run has continued without this member, and no peer supplies the missing records."""
         long_s = _BEHIND_SILENCES * self.settings.silence_s
         if not self.claimants or now_s - self.behind_since_s <= long_s:
             return False

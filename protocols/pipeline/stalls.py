@@ -16,9 +16,9 @@ from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.view import ROUND_MAX
 
 STALL_ROUND: Final = ROUND_MAX
-"""Marks a `ReduceStuck` as a trainer's complaint. No reduction has it, so earlier releases ignore it."""
+"""Marks a `ReduceStuck` as a trainer's complaint. No all-reduce has it, so earlier releases ignore it."""
 _PATIENCE: Final = 10
-"""In steps or in deadlines, whichever is longer."""
+"""The stall timeout, in step times or in deadlines, whichever is longer."""
 _HISTORY: Final = 8
 
 
@@ -34,7 +34,7 @@ class Waits:
         self._since_s.clear()
 
     def overdue(self, now_s: float, awaited: Iterable[PeerID]) -> PeerID | None:
-        """Note who is awaited now; return whom to complain about, at most once per period."""
+        """Record the awaited members, and return the one to complain about, at most once per period."""
         self._since_s = {peer: self._since_s.get(peer, now_s) for peer in sorted(awaited)}
         peer = min(self._since_s, key=self._since_s.__getitem__, default=None)
         if peer is None or now_s < max(self._since_s[peer], self._named_s) + self._period_s:
@@ -44,7 +44,7 @@ class Waits:
 
 
 class StallClock:
-    """The leader's measure of how long a step may stand still."""
+    """The leader's timer for a step that makes no progress."""
 
     def __init__(self, settings: LedgerSettings) -> None:
         self._settings = settings
@@ -56,7 +56,7 @@ class StallClock:
 
     @property
     def limit_s(self) -> float:
-        """Follows the fastest recent step; before there is one, the size of the run."""
+        """The timeout. It follows the fastest recent step or, before there is one, the size of the run."""
         usual_s = _PATIENCE * min(self._steps_s, default=math.inf)
         return max(_PATIENCE * self._settings.reduce_s, min(usual_s, self._settings.work_s_max))
 
@@ -68,7 +68,7 @@ class StallClock:
         self._upheld.clear()
 
     def member_left(self, now_s: float) -> None:
-        """Its work has to be done again."""
+        """Restart the timer, because a removed member's work must be repeated."""
         self._advanced_s, self._fewest_missing = now_s, math.inf
 
     def counted(self, now_s: float, missing: int) -> None:

@@ -16,7 +16,7 @@ from murmura.protocols.pipeline.view import (
 
 
 def shape_verdict(record: Record, settings: LedgerSettings) -> str | None:
-    """Say what is wrong with a record whatever came before it; None if nothing is."""
+    """Return why a record is invalid regardless of its predecessor, or None."""
     if b"" not in record.verdicts:
         record.verdicts[b""] = shape_problem(record, stages=settings.stages)
     return record.verdicts[b""]
@@ -25,7 +25,7 @@ def shape_verdict(record: Record, settings: LedgerSettings) -> str | None:
 def successor_verdict(
     record: Record, ours: Record, digest: bytes, settings: LedgerSettings
 ) -> str | None:
-    """Say why a record cannot follow ours, which has that digest; None if it can."""
+    """Return why a record cannot follow `ours`, whose digest is `digest`, or None."""
     if record.index != ours.index + 1 or record.previous != digest:
         return "the record does not follow ours"
     if (record.epoch, record.forks, record.began) != (ours.epoch, ours.forks, ours.began):

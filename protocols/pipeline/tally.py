@@ -98,7 +98,7 @@ class Tally:
         if floor is not None and attempt <= floor:
             return Refusal("overtaken", f"microbatch {microbatch} has a later attempt")
         self._floors[microbatch] = (
-            attempt  # also of what is refused below: a late copy must not count
+            attempt  # even if it is refused below: a late copy must not count
         )
         if self.frozen:
             return Refusal("busy", "the step is being committed", retry_after_s=0.05)
@@ -110,7 +110,7 @@ class Tally:
         return Work.COUNT
 
     def finish(self, microbatch: int, *, added: bool) -> bool:
-        """Note that a COUNT computation ended and whether its gradient was added. Returns whether it counts."""
+        """Record the end of a COUNT computation and whether its gradient was added. Return whether it counts."""
         fences = self._counting.pop(microbatch)
         if not added or fences != self.fences:
             return False
@@ -120,7 +120,7 @@ class Tally:
     def settle(self, microbatch: int, attempt: Attempt) -> Settled:
         """Close an attempt. After this answer, neither it nor an earlier one can start counting."""
         if not 0 <= microbatch < self.microbatches:
-            return Settled.VOID  # and no floor: non-members must not make this table grow
+            return Settled.VOID  # store no floor, so that non-members cannot grow this table
         floor = self._floors.get(microbatch)
         if floor is None or floor < attempt:
             self._floors[microbatch] = attempt
@@ -129,7 +129,7 @@ class Tally:
         return Settled.PENDING if microbatch in self._counting else Settled.VOID
 
     def claim(self, ids: int, generation: int) -> tuple[int, int]:
-        """Close every attempt of older leases of `ids`; returns (counted, pending) sets among them."""
+        """Close all attempts under older leases of `ids`, and return the counted and pending subsets."""
         before = Attempt(generation, -1)
         known = ids & ((1 << self.microbatches) - 1)
         answers = {microbatch: self.settle(microbatch, before) for microbatch in ids_of(known)}
@@ -138,7 +138,7 @@ class Tally:
         return counted, pending
 
     def fence(self) -> None:
-        """Forget what was counted: the gradient is discarded with it."""
+        """Clear the tally, because the gradient is discarded."""
         self.counted = 0
         self.frozen = False
         self.fences += 1

@@ -17,17 +17,17 @@ _NONCE_BITS: Final = 30
 _WORDS_MAX: Final = (1 << 13) - 1
 _AGREED_AHEAD_MAX: Final = 1024
 _WORDS_AHEAD_MAX: Final = 64
-"""Each follows a loss of all members, or of most and a word: nobody misses so many."""
+"""Each term follows the loss of all members, or of a majority if it is forced, so no node misses this many."""
 
 
 def begun_alone(term: int, rng: random.Random) -> int:
-    """Return a term after this one that an operator's word begins: of a history of its own."""
+    """Return a forced term after this one, which starts a separate history."""
     words = min((term >> (_AGREED_BITS + _NONCE_BITS)) + 1, _WORDS_MAX)
     return (words << _NONCE_BITS | rng.getrandbits(_NONCE_BITS)) << _AGREED_BITS
 
 
 def is_too_far(term: int, known: int) -> bool:
-    """Tell whether a term was made up to use the numbers up: nobody can be so far ahead of the one that we know."""
+    """Return whether a term is implausibly far ahead of `known`, as one forged to exhaust the term numbers would be."""
     agreed, words = (1 << _AGREED_BITS) - 1, _AGREED_BITS + _NONCE_BITS
     return (term & agreed) > (known & agreed) + _AGREED_AHEAD_MAX or (term >> words) > (
         known >> words
@@ -35,12 +35,12 @@ def is_too_far(term: int, known: int) -> bool:
 
 
 def history_of(term: int) -> int:
-    """Name the history that a term is of; 0 before anybody has begun one alone."""
+    """Return the history of a term; 0 if no term was ever forced."""
     return term >> _AGREED_BITS
 
 
 def shown(term: int) -> str:
-    """Spell a term for people: `2`, or `2 of history 1-03f1c2aa`."""
+    """Format a term for display: `2`, or `2 of history 1-03f1c2aa`."""
     history, agreed = divmod(term, 1 << _AGREED_BITS)
     words, nonce = divmod(history, 1 << _NONCE_BITS)
     return f"{agreed} of history {words}-{nonce:08x}" if history else str(agreed)

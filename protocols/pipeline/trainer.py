@@ -161,7 +161,7 @@ class Trainer:
         return effects
 
     def _complain(self, now_s: float) -> list[TrainerEffect]:
-        """Tell the leader which member has kept us waiting for longer than a deadline."""
+        """Report to the leader the member that has kept this trainer waiting for longer than a deadline."""
         awaited = {call.peer for call in self._calls.values()}
         awaited.update(*(claim.waiting for claim in self._claims))
         for route in self.routes.values():
@@ -193,7 +193,7 @@ class Trainer:
 
     def _learn(self, now_s: float, record: Record, leader: PeerID) -> list[TrainerEffect]:
         if self._record is not None and record.index < self._record.index:
-            return []  # a non-member, which we are after having been expelled, may first hear of an older one
+            return []  # after an eviction, this node may first hear of an older record
         new_step = record.step + 1 != self.step
         hopes = new_step or leader != self.lead or self._nothing_to_do()
         self._record, self.lead = record, leader
@@ -223,7 +223,7 @@ class Trainer:
                     del route.counted[stage]  # lost with its member
                 elif place.index < member.since:
                     self._doubt(route, stage)
-                    if self._is_repeated(stage):  # our tensors may be the cause
+                    if self._is_repeated(stage):  # the retained tensors may be the cause
                         route.inputs, route.gradients = {0}, set()
             for stage, peers in route.doubtful.items():
                 peers.intersection_update(m.peer for m in self._view.replicas(stage))
@@ -252,7 +252,7 @@ class Trainer:
         return effects
 
     def _is_repeated(self, stage: int) -> bool:
-        """Tell whether the newest record has fenced all replicas of a stage, as it does when they disagree."""
+        """Return whether the newest record has fenced all replicas of a stage, as it does when they disagree."""
         assert self._record is not None
         fenced = self._view.joiners(stage, self._record.index)
         return 1 < len(fenced) == len(self._view.replicas(stage))
@@ -401,7 +401,7 @@ class Trainer:
         index = route.microbatch - self.settings.microbatches
         return Send(self.lead, Evaluated(self.step, index, route.evaluated))
 
-    # --- asking ---
+    # --- calls ---
 
     def _advance_all(self, now_s: float) -> list[TrainerEffect]:
         effects: list[TrainerEffect] = []
@@ -472,7 +472,7 @@ class Trainer:
         number = self._number(Call(peer, route, hop.stage, hop, attempt, now_s, size))
         route.asking = number
         deadline_s = wiring.deadline_s(peer)
-        # What may be counted cannot go to another replica before this one has finished it.
+        # A request to count cannot move to another replica until this one has finished it.
         patient = hop.count or wiring.is_last_resort(deadline_s)
         ask = AskStage(
             number, peer, hop.kind, self.step, route.microbatch, hop.stage, hop.count, attempt,
@@ -490,7 +490,7 @@ class Trainer:
             return replicas[0].peer
         return None if hop.kind == "forward" else route.forwarded.get(stage)
 
-    # --- answers ---
+    # --- replies ---
 
     def _answered(self, event: CallAnswered) -> list[TrainerEffect]:
         call = self._forget_call(event.call)

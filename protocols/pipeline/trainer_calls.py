@@ -21,7 +21,7 @@ class Call:
     size: float = 0.0
     claim: Claim | None = None
     incarnation: int | None = None
-    """Of the peer: another one has not heard the question."""
+    """The peer's incarnation. A later one has not received the call."""
 
     @property
     def retry(self) -> Backoff:
@@ -39,7 +39,7 @@ class Claim:
     waiting: set[PeerID]
     counted: dict[tuple[int, int], CountedAt]
     before: dict[int, Route]
-    """What we had of them under an older lease."""
+    """The routes of these microbatches under an older lease."""
     retry: Backoff = field(default_factory=Backoff)
     asking: set[PeerID] = field(default_factory=set)
     """The members of `waiting` with a call in flight."""

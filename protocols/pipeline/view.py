@@ -22,26 +22,26 @@ from murmura.protocols.schema import Natural, Range, Size, encode
 
 Digest = Annotated[bytes, Size(32, 32)]
 MICROBATCHES_MAX: Final = 65_536
-"""The most a step may have (protocols.run)."""
+"""The limit on a step's microbatches (`protocols.run`)."""
 IdSet = Annotated[bytes, Size(0, MICROBATCHES_MAX // 8)]
 LOSS_MAX: Final = 1e6
 Loss = Annotated[float, Range(-LOSS_MAX, LOSS_MAX)]
-"""Nats per token. No sum or mean of such numbers leaves the range of floats, whoever made them up."""
+"""In nats per token. The bound keeps sums and means finite, even of forged losses."""
 INDEX_MAX: Final = 2**30
 Index = Annotated[int, Range(0, INDEX_MAX)]
-"""Of a record, or a step: one a second for 34 years. Lease generations (protocols.pipeline.leases) leave 31 bits for it."""
+"""A record index or a step. The range lasts 34 years at one per second, and lease generations (`leases`) reserve 31 bits for it."""
 
 MEMBERS_MAX: Final = 16384
 BEGAN_MAX: Final = 8
 FORKS_MAX: Final = 8
 FORK_ABSENT_MAX: Final = 16
-"""Each record carries them, so there are few: one that is found is enough for two histories to meet."""
+"""Kept small because every record carries them. Reaching one absent member is enough for two histories to meet."""
 ROUND_MAX: Final = 2**40
-"""Nobody honest gets there; a higher one would leave no room for the next."""
+"""No honest member reaches this round. The limit leaves room for a higher one."""
 
 
 def pack_ids(ids: int) -> bytes:
-    """Spell a set of microbatches for the wire."""
+    """Encode a set of microbatches for the wire."""
     return ids.to_bytes((ids.bit_length() + 7) // 8, "little")
 
 
@@ -82,7 +82,7 @@ class Member:
 
     peer: PeerID
     incarnation: Natural
-    """Chosen at random when the node starts: it tells a restarted node from the one that died."""
+    """Chosen at random when the node starts. It distinguishes a restarted node from its earlier process."""
     stage: Annotated[int, Range(0, 1023)]
     since: Index
     """Index of the record that admitted or fenced it. What it counted before that record is void."""
@@ -98,14 +98,14 @@ class MemberTally:
 
 @dataclass(frozen=True, slots=True)
 class StageCommit:
-    """What all replicas of one stage hold after reducing."""
+    """The result of one stage's all-reduce, which all its replicas hold."""
 
     gradient_hash: Digest
-    """Of the reduced gradient's bytes."""
+    """The hash of the reduced gradient's bytes."""
     squared_norm: Annotated[float, Range(0.0)]
-    """Of the mean gradient, in float64; summed over stages it gives the norm that clipping uses."""
+    """The squared norm of the mean gradient, in float64. Clipping uses its sum over the stages."""
     state_hash: Annotated[bytes, Size(0, 32)] = b""
-    """Of the stage's parameters and optimizer state *before* this step, when somebody is fetching them."""
+    """The hash of the stage's parameters and optimizer state *before* this step, if a joining peer is fetching them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,11 +114,11 @@ class Fork:
 
     epoch: Natural
     after: Natural
-    """The term that it goes on from: what members agreed on after that is of another history."""
+    """The term that it resumes from. Terms agreed after that one belong to another history."""
     step: Index
-    """Of its first record: what was done after that before, is not of this history."""
+    """The step of its first record. Later steps of earlier terms are not part of this history."""
     absent: Annotated[tuple[PeerID, ...], Size(0, FORK_ABSENT_MAX)] = ()
-    """Sorted. Members of the record before that are not members of its first one: looked for, and listened to, from then on."""
+    """The previous members that its first record omits, sorted. Members keep contacting them and accept their replies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,20 +139,22 @@ class Record:
 
     index: Index
     epoch: Natural = 0
-    """Raised when the run went on from checkpoints (protocols.pipeline.restart): its steps may come again."""
+    """The term. It increases when the run resumes from checkpoints (`restart`), after which steps may repeat."""
     forks: Annotated[tuple[Fork, ...], Size(0, FORKS_MAX)] = ()
-    """The last words of operators that this history has come through, oldest first; most runs have none."""
+    """The most recent forced terms of this history, oldest first. Most runs have none."""
     began: Annotated[tuple[Beginning, ...], Size(0, BEGAN_MAX)] = ()
-    """How the last terms began, oldest first, each at a later step than the one before: a term that began no later than
-    earlier ones replaces them."""
+    """The starts of the most recent terms, oldest first and with increasing steps.
+
+    A new term replaces those that started at the same step or later.
+    """
     step: Index
     """The last committed optimizer step, this record's own included."""
     lead: PeerID
-    """Who proposed it; it leads the next record unless it falls silent."""
+    """The leader of the next record, unless it falls silent. It is normally this record's proposer."""
     members: Annotated[tuple[Member, ...], Size(0, MEMBERS_MAX)]
     """Sorted by PeerID. They decide the next record."""
     let_go: Annotated[tuple[PeerID, ...], Size(0, MEMBERS_MAX)] = ()
-    """Who left because it wanted to, and may: others hold what it held. Whoever else is missing was given up for dead."""
+    """The members released at their own request, because others hold their state. Any other missing member was presumed dead."""
     reduced_at: Ballot | None = None
     """The ballot under which the gradients were reduced; None in a view record."""
     tallies: Annotated[tuple[MemberTally, ...], Size(0, MEMBERS_MAX)] = ()
@@ -160,9 +162,9 @@ class Record:
     loss: Loss | None = None
     """Mean training loss over the step's microbatches, nats per token."""
     held_out_loss: Loss | None = None
-    """Of the parameters of step - 1, when they were evaluated."""
+    """The validation loss of the parameters of step - 1, if they were evaluated."""
     previous: Annotated[bytes, Size(0, 32)] = b""
-    """Digest of the record before: two histories that differ once differ for ever."""
+    """The digest of the previous record, so histories that differ once differ forever."""
 
     @property
     def commits_step(self) -> bool:
@@ -187,7 +189,7 @@ class Record:
 
     @cached_property
     def verdicts(self) -> dict[bytes, str | None]:
-        """Digest of a record that comes before, or b"" for any -> why this one cannot follow it; None when it can."""
+        """Maps a predecessor's digest (b"" for any) to the reason that this record cannot follow it, or to None if it can."""
         return {}
 
 
@@ -231,11 +233,11 @@ class View:
         return [member.peer for member in self.replicas(stage) if member.since == index]
 
     def staffed(self, stages: int, replicas: int = 1) -> bool:
-        """Tell whether every stage has at least `replicas` members."""
+        """Return whether every stage has at least `replicas` members."""
         return len(self._by_stage) >= stages and self._fewest >= replicas
 
     def is_quorum(self, peers: Collection[PeerID]) -> bool:
-        """Tell whether `peers` may decide: more than half of the members, or half with the smallest PeerID among them.
+        """Return whether `peers` are a quorum: more than half of the members, or half including the smallest PeerID.
 
         Two such sets always share a member: two majorities overlap, and of two halves only one has the smallest.
         """
@@ -246,7 +248,7 @@ class View:
 
 
 def coverage_problem(record: Record, view: View, *, microbatches: int, stages: int) -> str | None:
-    """Say why a step record does not count each microbatch exactly once at every stage; None when it does."""
+    """Return why a step record does not count each microbatch exactly once at every stage, or None."""
     full = (1 << microbatches) - 1
     covered = [0] * stages
     seen: set[PeerID] = set()
@@ -268,9 +270,9 @@ def coverage_problem(record: Record, view: View, *, microbatches: int, stages: i
 
 
 def membership_problem(record: Record, view: View, *, stages: int) -> str | None:
-    """Say why the members of `record` cannot follow those of `view`; None when they can.
+    """Return why the members of `record` cannot follow those of `view`, or None.
 
-    Whoever is new, fenced, moved or restarted must be marked so by `since`: what it counted before is void.
+    A new, fenced, moved or restarted member must have the record's index as its `since`, which voids its earlier tally.
     """
     problem = shape_problem(record, stages=stages)
     if problem is not None:
@@ -282,7 +284,7 @@ def membership_problem(record: Record, view: View, *, stages: int) -> str | None
 
 
 def shape_problem(record: Record, *, stages: int) -> str | None:
-    """Say why `record` cannot be one of this run's, whatever came before it; None when it can."""
+    """Return why `record` is invalid for this run regardless of its predecessor, or None."""
     previous: PeerID | None = None
     for member in record.members:
         if previous is not None and member.peer <= previous:
@@ -302,7 +304,7 @@ def shape_problem(record: Record, *, stages: int) -> str | None:
 
 
 def is_of_history(newest: Record, term: int, step: int) -> bool:
-    """Tell whether what was done in a term, up to a step, is of the history that `newest` ends, as far as operators go."""
+    """Return whether a step of a term belongs to the history of `newest`, considering only forced terms."""
     oldest = 0
     for fork in reversed(newest.forks):
         if term >= fork.epoch:
@@ -314,15 +316,15 @@ def is_of_history(newest: Record, term: int, step: int) -> bool:
 
 
 def began_with(before: Record, term: int, step: int) -> tuple[Beginning, ...]:
-    """Return how the terms began up to one that begins at this step after `before`."""
+    """Return `Record.began` for a term that starts at this step, after the record `before`."""
     kept = (earlier for earlier in before.began if earlier.step < step)
     return (*kept, Beginning(term, step))[-BEGAN_MAX:]
 
 
 def is_overtaken(newest: Record, term: int, step: int) -> bool:
-    """Tell whether a step of a term was left behind by a later one that began before it.
+    """Return whether a step of a term is superseded by a later term that started at an earlier step.
 
-    So is all that is older than the beginnings that the record names: one that it does not name may have done it.
+    If `newest.began` is full, all older terms count as superseded, because a dropped entry may have superseded them.
     """
     if len(newest.began) == BEGAN_MAX and term < newest.began[0].epoch:
         return True

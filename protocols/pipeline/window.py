@@ -12,9 +12,9 @@ from typing import Final
 
 _WAITING_MIN: Final = 1.0
 _WAITING_MAX: Final = 2.0
-"""Of our own microbatches."""
+"""The target range for the number of this trainer's queued microbatches."""
 _REMEMBERED: Final = 256
-"""Microbatches among which the quickest shows how long the way is."""
+"""The number of recent latencies whose minimum estimates the latency without queueing."""
 MOST: Final = 32
 _BURST_MAX: Final = 12
 _SHORT_S: Final = 5.0

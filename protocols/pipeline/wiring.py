@@ -23,7 +23,7 @@ from murmura.protocols.pipeline.route import Backoff
 from murmura.protocols.pipeline.view import View
 
 EMA_ALPHA: Final = 0.1
-"""The authors' constant: about the last ten requests count."""
+"""As in the SWARM authors' code. It averages over about the last ten requests."""
 _ALIKE: Final = 1.25
 """Expected latencies within this factor of the best are a tie. Load then decides, so that trainers spread out."""
 _RECENT: Final = 16
@@ -55,7 +55,7 @@ class _Replica:
     recent_s: list[float] = field(default_factory=list)
 
     def took(self, seconds: float, size: float) -> None:
-        """Learn from one answer."""
+        """Update the mean with one reply's latency."""
         self.weighted_s += EMA_ALPHA * (seconds / size - self.weighted_s)
         self.samples += 1
         self.seconds_per_size = self.weighted_s / (1 - (1 - EMA_ALPHA) ** self.samples)
@@ -138,20 +138,20 @@ class Wiring:
         return chosen
 
     def ended(self, peer: PeerID) -> None:
-        """A request to this replica is over, however it ended."""
+        """Record the end of a request to this replica, whatever its outcome."""
         replica = self._replicas.get(peer)
         if replica is not None:
             replica.outstanding = max(0, replica.outstanding - 1)
 
     def timed_out(self, peer: PeerID) -> None:
-        """A request was not answered in time. Call before `ended`."""
+        """Record a timeout. Call this before `ended`."""
         replica = self._replicas.get(peer)
         if replica is not None:
             replica.timeouts = min(replica.timeouts + 1, _DOUBLINGS_MAX)
             replica.window = max(1.0, replica.outstanding / 2)
 
     def succeeded(self, now_s: float, peer: PeerID, size: float, started_s: float) -> None:
-        """Learn from an answer. Overlapping requests share the time between them instead of counting it twice."""
+        """Record a reply's latency. Overlapping requests share the elapsed time instead of counting it twice."""
         replica = self._replicas.get(peer)
         if replica is None:
             return
@@ -176,9 +176,9 @@ class Wiring:
         return min((replica.barred.at_s for replica in self._replicas.values()), default=None)
 
     def deadline_s(self, peer: PeerID) -> float:
-        """How long to wait for this peer: twice the median of its answers and ten deviations, within the run's bounds.
+        """Return a peer's timeout: twice its median latency plus ten median absolute deviations, within the run's bounds.
 
-        Doubled with each timeout in a row: a peer that has become slow must get the chance to show how slow.
+        It doubles with each consecutive timeout, so that a peer that has slowed down can still be measured.
         """
         replica = self._replicas.get(peer)
         if replica is None or len(replica.recent_s) < 3:
@@ -189,7 +189,7 @@ class Wiring:
         return min(self._ceiling_s, patience_s * 2.0**replica.timeouts)
 
     def is_last_resort(self, deadline_s: float) -> bool:
-        """Tell whether a timeout would gain nothing: there is no other replica, or no longer deadline."""
+        """Return whether a timeout would gain nothing: there is no other replica, or no longer deadline."""
         return len(self._replicas) == 1 or deadline_s >= self._ceiling_s
 
     def _speed(self, peer: PeerID, replica: _Replica) -> float:

@@ -167,7 +167,7 @@ class Channel:
         """Receive the tensors of a frame, each into the memory given for it, or into memory of its own."""
         specs = head.header.tensors
         if into and [spec.byte_count for spec in specs] != [place.nbytes for place in into]:
-            raise RemoteProtocolError("the tensors have other sizes than were asked for", self.peer)
+            raise RemoteProtocolError("the tensors do not have the requested sizes", self.peer)
         places = into or [allocate(spec.byte_count) for spec in specs]
         return tuple(
             [

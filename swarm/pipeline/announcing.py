@@ -39,12 +39,12 @@ class Announcements:
         self._told = trio.Event()
 
     def spread(self, announcement: Announcement) -> None:
-        """Publish this as soon as can be; it replaces one that still waits."""
+        """Publish an announcement as soon as possible, replacing any that is pending."""
         self._unsaid = announcement
         self._told.set()
 
     async def run(self) -> None:
-        """Speak and listen until cancelled."""
+        """Publish and receive until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._listen)
             while True:

@@ -31,7 +31,7 @@ class Boundary:
         self._codec = _CODECS.get(pipeline_of(run).activations)
 
     async def pack(self, tensor: Tensor) -> tuple[WireTensor, ...]:
-        """Make what travels of an output or a gradient. Raises ClosedError."""
+        """Encode activations or their gradient for the wire. Raises ClosedError."""
         if self._codec is None:
             return (to_wire(tensor),)
         return await self._thread.run_own(self._encode, tensor)
@@ -41,7 +41,7 @@ class Boundary:
         return self._codec.encode(tensor.reshape(-1).to(torch.float32))
 
     def unpack_untrusted(self, sent: Sequence[WireTensor], wanted: TensorSpec, what: str) -> Tensor:
-        """Check what came for a tensor, and make it. Raises RemoteProtocolError only. Used on a codec thread."""
+        """Validate and decode a received tensor, on a codec thread. Raises RemoteProtocolError only."""
         specs = as_sent(self._run, wanted)
         if len(sent) != len(specs):
             raise RemoteProtocolError(f"{what} must come as {len(specs)} tensors")

@@ -19,11 +19,11 @@ log = logging.getLogger(__name__)
 
 
 class Committing:
-    """Runs one reduction at a time. A new one cancels the previous one.
+    """Runs one all-reduce at a time. A new one cancels the previous one.
 
     Args:
       state: Holds the stage, and applies the committed step.
-      feed: Receives the outcome of each reduction.
+      feed: Receives the outcome of each all-reduce.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class Committing:
         self._state.apply(record, reduced)
 
     async def _contribution(self, asked: StartReduce) -> tuple[Tensor, float]:
-        """Return our gradient on the CPU, and our sum of losses."""
+        """Return the local gradient on the CPU, and the local sum of losses."""
         if not self._reduction.contributes(asked):
             return await self._state.zero_gradient(), 0.0
         host = await self._state.built()
@@ -100,7 +100,7 @@ class Committing:
                 return
             reduced = await self._state.stored(reduced)
             state_hash = await self._state.offered_root(asked.step - 1)
-            # The compute threads finish what they began: a reduction that was stopped may get this far.
+            # Work on a compute thread is not interrupted, so a cancelled all-reduce may get this far.
             await trio.lowlevel.checkpoint_if_cancelled()
             self._reduced = {h: r for h, r in self._reduced.items() if r.index == asked.index}
             self._reduced[reduced.gradient_hash] = reduced

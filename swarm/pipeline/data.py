@@ -17,7 +17,7 @@ DatasetT = TypeVar("DatasetT", bound=Dataset)
 
 
 def dataset_of(text: bytes | memoryview, run: RunSpec, shape: type[DatasetT]) -> DatasetT:
-    """Return the run's dataset over this text: one batch of it is a microbatch. Raises DataError."""
+    """Return the run's dataset over this text, with one microbatch per batch. Raises DataError."""
     pipeline = pipeline_of(run)
     return shape(
         text,
@@ -38,10 +38,10 @@ def load_dataset(
     memory_max_bytes: int | None = None,
     kept_in: Path | None = None,
 ) -> Sampler:
-    """Read the run's text, from `path` where the volunteer keeps it elsewhere. Raises DataError, DataMismatchError.
+    """Read the run's text, from `path` if that is given. Raises DataError and DataMismatchError.
 
     Args:
-      kept_in: a folder for what need not be made again at the next start.
+      kept_in: A directory that caches the prepared data for the next start.
     """
     text = open_text(run, path=path, kept_in=kept_in, memory_max_bytes=memory_max_bytes)
     return microbatches_over(text, run, path)

@@ -43,10 +43,10 @@ class Doubts:
             self._heard[peer] = True
 
     def look_into(self, peer: PeerID, nursery: trio.Nursery, *, may_be_slow: bool = False) -> None:
-        """Ask a peer that seemed gone, unless it is being asked.
+        """Probe a peer that seems unreachable, unless a probe is in progress.
 
         Args:
-          may_be_slow: it is down only if no stream can be opened, not if its answer takes long.
+          may_be_slow: Report the peer as down only if no stream can be opened, and not after a timeout.
         """
         if peer not in self._heard:
             self._heard[peer] = False
@@ -55,7 +55,7 @@ class Doubts:
     async def _ask(self, peer: PeerID, may_be_slow: bool) -> None:
         await trio.sleep(_PROBE_AFTER_S)
         try:
-            with suppress(CallError, StreamClosedError, RemoteProtocolError):  # an answer, too
+            with suppress(CallError, StreamClosedError, RemoteProtocolError):  # an error is a reply too
                 await self._caller.call(peer, LEDGER_SERVICE, None, deadline_s=_PROBE_S)
         except (PeerUnreachableError, CallTimeoutError) as error:
             is_slow = may_be_slow and isinstance(error, CallTimeoutError)

@@ -31,10 +31,10 @@ from murmura.swarm.state.transfer import Fetch, FetchError
 async def export_run(
     peer: PipelinePeer, resources: Resources, path: Path, *, merge: bool = False, dtype: str = ""
 ) -> dict[str, Any]:
-    """Write the model as people keep it. Raises FetchError, and OSError and DataError from writing.
+    """Gather the model and write it. Raises FetchError, and OSError and DataError from writing.
 
     Args:
-      merge: write the whole model also where adapters are trained.
+      merge: Write the whole model even if only adapters are trained.
     """
     model = await Gathering(peer, resources, _spool_folder(path)).run()
     return await _write(path, peer.run_spec, model, merge=merge, dtype=dtype)

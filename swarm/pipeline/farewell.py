@@ -16,8 +16,10 @@ from murmura.protocols.pipeline.view import Member, Record
 from murmura.swarm.calls import CALL_FAILURES, Caller
 
 _FAREWELL_S: Final = 5.0
-"""Who does not hear by which record we left waits for us until its own drain is over. A busy machine may be slow to
-answer; one that is gone is found out at once."""
+"""A member that misses the record that released this node waits until its own drain ends.
+
+A busy machine may be slow to reply, while a lost one is detected at once.
+"""
 
 
 class Farewell:
@@ -35,7 +37,7 @@ class Farewell:
         self._companions = {member.peer for member in (*before, *record.members)} - {self._me}
 
     async def say(self) -> None:
-        """Make sure that they know the last record, as far as they answer."""
+        """Send the last record to the former fellow members, and wait briefly for their replies."""
         if self._last is None:
             return
         news = encode_message(Records((self._last,), self._last.index))

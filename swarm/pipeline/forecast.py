@@ -15,7 +15,7 @@ from murmura.swarm.pipeline.shapes import as_sent, input_spec, stage_cut
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
-    """Return what each stage takes; () for a model that only its own code can count."""
+    """Return each stage's memory forecast, or () for a model whose size only its own code can compute."""
     if not isinstance(run.model, footprint.Transformer):
         return ()
     return tuple(
@@ -25,7 +25,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
 
 
 def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
-    """Return what a stage with these layers would take."""
+    """Return the memory forecast for a stage with these layers."""
     model = run.model
     assert isinstance(model, footprint.Transformer)
     vector = footprint.trained_parameters(model, cut) * DTYPE_BYTES[model.dtype]

@@ -36,7 +36,7 @@ class Gathering:
     """First pins the step at one member of each stage, then downloads stage by stage.
 
     Args:
-      folder: where large stages are spooled.
+      folder: The directory in which large stages are spooled.
     """
 
     def __init__(self, peer: PipelinePeer, resources: Resources, folder: Path) -> None:
@@ -44,11 +44,11 @@ class Gathering:
         self._resources = resources
         self._fetch = partial(Fetch, resources.caller, resources.codec, folder=folder)
         self._failed: set[PeerID] = set()
-        """Donors that are asked last."""
+        """The donors that have failed, and are asked last."""
         self._all_can_pin = True
 
     async def run(self) -> StoredModel:
-        """Raises FetchError."""
+        """Gather the model. Raises FetchError."""
         ahead, problem = 0, ""
         for _ in range(_TRIES):
             step = min(self._step + ahead, self._peer.settings.steps)

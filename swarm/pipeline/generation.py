@@ -35,7 +35,10 @@ def _shapes_of(run: RunSpec) -> Shapes:
 
 
 class Generation:
-    """See `GenerationServer` for `cache_bytes`. The peer's `before_step` hook must call the server's."""
+    """A peer's generation server and client.
+
+    See `GenerationServer` for `cache_bytes`. The peer's `before_step` hook must call the server's.
+    """
 
     def __init__(
         self,

@@ -34,14 +34,14 @@ from murmura.swarm.pipeline.trainer_shell import TrainerShell
 log = logging.getLogger(__name__)
 
 _TOLERANCE: Final = 0.5
-"""Of the recomputed norm. Rounding to bfloat16 accumulates through all stages, in both directions."""
+"""Relative to the recomputed norm. Rounding to bfloat16 accumulates through all stages, in both directions."""
 _PART_SHARE_MIN: Final = 0.05
 """A part with less of the whole gradient's norm is given the tolerance of this share."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Sketches:
-    """One reduction. `own` and `sums` have a row per part; contributions are to the part `mine`."""
+    """The sketches of one all-reduce. `own` and `sums` have a row per part, and `contributions` are to the part `mine`."""
 
     asked: StartReduce
     mine: int
@@ -91,7 +91,7 @@ def _all_agree(sketches: Sequence[Tensor]) -> bool:
 
 
 class GradientCheck:
-    """Runs this node's reductions and checks their results."""
+    """Runs this node's all-reduces and checks their results."""
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class GradientCheck:
         view: Callable[[], View],
     ) -> None:
         self.recomputed = 0
-        """Reductions for which gradients were recomputed."""
+        """The number of all-reduces for which gradients were recomputed."""
         self.rejected = 0
         self.me = me
         self._reduction = reduction
@@ -157,7 +157,7 @@ class GradientCheck:
         return rejection
 
     def _is_retry(self, step: int, view: View) -> bool:
-        """Tell whether we were fenced after reducing this step."""
+        """Return whether this member was fenced after reducing this step."""
         before, member = self._previous, view.find(self.me)
         return bool(before and member and before.step == step and member.since >= before.index)
 
@@ -166,7 +166,7 @@ class GradientCheck:
     ) -> Rejection | None:
         peers: list[PeerID] = []
         rejection = None
-        if not sketches.contributions:  # the sums must equal our own gradient
+        if not sketches.contributions:  # the sums must equal the local gradient
             rejection = await self._compute.run_own(sketches.mismatch, {})
         elif self._shell.dataset is None or replay.hosted.version != replay.step - 1:
             excessive = screening.excessive(observed, lenient=True)
@@ -196,7 +196,7 @@ class GradientCheck:
     async def _recompute(
         self, sketches: _Sketches, peers: Sequence[PeerID], replay: Replay
     ) -> Rejection | None:
-        """Return None if all matches, and a rejection that names nobody if the check is inconclusive."""
+        """Return None if everything matches, or else a rejection. It accuses no peer if the check is inconclusive."""
         recomputed = {}
         for peer in peers:
             ids = ids_of(sketches.asked.counted[peer])

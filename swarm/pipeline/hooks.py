@@ -21,24 +21,24 @@ async def _nothing(part: Part) -> None:
 
 
 async def _nowhere(stage: int, record: Record) -> None:
-    """Nothing is on a disk."""
+    """Return no checkpoint."""
 
 
 @dataclass(slots=True)
 class PeerHooks:
-    """Called on the event loop; must not raise and must not wait."""
+    """The callbacks. Unless noted otherwise, they run on the event loop, and must not raise or block."""
 
     record_learned: Callable[[Record], None] = lambda record: None
     syncing: Callable[[str], None] = lambda reason: None
     serving: Callable[[str], None] = lambda reason: None
     left: Callable[[], None] = lambda: None
-    """A drain is over: no work and no state is held for others any more."""
+    """Called when a drain has finished, and this node holds no work or state that others need."""
     refuses_work: Callable[[], str | None] = lambda: None
-    """Why no work is taken just now, or None; not asked while draining."""
+    """Returns why the node currently accepts no work, or None. It is not called while draining."""
     stepped: Callable[[Part], Awaitable[None]] = _nothing
-    """The stage has reached a version. May wait, for the compute thread only; the next step is applied afterwards."""
+    """Called after each optimizer step. It may wait only for the compute thread, and the next step waits for it."""
     on_disk: Callable[[int, Record], Awaitable[Mapping[str, Tensor] | None]] = _nowhere
-    """Returns the state of a stage after the step of a record, if this node has written it. May wait."""
+    """Returns a stage's state after a record's step, if this node has a checkpoint of it. It may wait."""
     before_step: Callable[[HostedStage, Record], None] = lambda hosted, record: None
     """Called on the compute thread, just before the record's step changes the parameters."""
     best_part: Callable[[str], Part | None] = lambda name: None

@@ -46,16 +46,17 @@ class LossResult:
     """The result of the last stage."""
 
     losses: tuple[float, ...]
-    """Mean over its tokens, one per microbatch, nats."""
+    """Each microbatch's mean loss, in nats per token."""
     grad_x: Tensor | None
-    """(B, T, C): of the sum of `losses`; None when this is also the first stage."""
+    """The (B, T, C) gradient of the sum of `losses`, or None if this is also the first stage."""
 
 
 def open_stage(run: RunSpec, stage: int, device: str, room_bytes: int = 0) -> HostedStage:
-    """Build a stage on the device that the volunteer wants. Raises DeviceError.
+    """Build a stage on the requested device. Raises DeviceError.
 
     Args:
-      room_bytes: host memory for activations; a GPU has its own. Half is for the running call, half for kept forwards.
+      room_bytes: Host memory for activations; a GPU uses its own. Half is for the running call, and half for cached
+        forward passes.
     """
     found = find_device(device)
     hosted = HostedStage(run, stage, found)
@@ -88,7 +89,7 @@ class HostedStage(HostedModule):
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
 
     def retrying(self, call: Callable[[], Result]) -> Result:
-        """Repeat a call that ran out of memory, with less of it. Raises torch.OutOfMemoryError."""
+        """Run a call, retrying with less memory whenever it runs out. Raises torch.OutOfMemoryError."""
         counted = self.counted
         while True:
             try:
@@ -99,7 +100,7 @@ class HostedStage(HostedModule):
             release_cache(self.device)
 
     def _use_less(self) -> bool:
-        """Keep fewer forwards, then none, then compute fewer sequences at once, then recompute layers."""
+        """Reduce memory use: cache fewer forward passes, then none, then compute fewer sequences at once, then recompute layers."""
         if self.kept.room_bytes:
             self.kept.room_bytes = self.kept.used_bytes // 2
             self.kept.clear()
@@ -120,7 +121,7 @@ class HostedStage(HostedModule):
         """Map (B, T) tokens or (B, T, C) activations to (B, T, C). Raises NonFiniteError.
 
         Args:
-          key: a backward with the same one will follow: keep what it needs, if there is room.
+          key: If set, cache the activations, if there is room, for a backward pass with the same key.
         """
         if key is not None and self.kept.has_room(x):
             y = self.kept.add(key, self._as_leaf(x), self._activations).detach()
@@ -133,13 +134,15 @@ class HostedStage(HostedModule):
     def backward(
         self, x: Tensor, grad_y: Tensor, *, count: bool, key: Hashable | None = None
     ) -> Tensor | None:
-        """Recompute the forward of `x` and pass the gradient down; None at the first stage.
+        """Run the backward pass, and return the gradient of `x`, or None at the first stage.
+
+        The forward pass is recomputed unless it is cached.
 
         Args:
-          x: the input of the forward.
-          grad_y: (B, T, C), gradient of the loss, for the output that `x` gave.
-          count: add the parameters' gradient to this step's sum. Raises NonFiniteError, and then nothing was added.
-          key: that the forward had.
+          x: The input of the forward pass.
+          grad_y: The (B, T, C) gradient of the loss with respect to the output.
+          count: Accumulate the parameters' gradient. If NonFiniteError is raised, nothing was accumulated.
+          key: The key that was passed to `forward`.
         """
         kept = self.kept.take(key, x.to(self.device)) if key is not None else None
         if kept is None:
@@ -150,10 +153,9 @@ class HostedStage(HostedModule):
         return self._differentiate(y, grad_y.to(self.device), x, count=count)
 
     def loss(self, x: Tensor, targets: Tensor, *, count: bool) -> LossResult:
-        """Forward, loss and backward of the last stage in one call. Raises NonFiniteError.
+        """Run the last stage's forward pass, loss and backward pass in one call. Raises NonFiniteError.
 
-        What is differentiated is the sum over microbatches of each one's mean loss, so two microbatches in one call
-        give the same as two calls.
+        It differentiates the sum of the microbatches' mean losses, so one call with two microbatches equals two calls.
         """
         x = self._as_leaf(x)
         losses = self._losses(x, targets)  # (m,)
@@ -173,8 +175,8 @@ class HostedStage(HostedModule):
         """Compute the parameters' gradient without counting it or holding all of it. Raises NonFiniteError.
 
         Args:
-          other: the targets at the last stage, else the gradient of the output.
-          visit: gets each parameter's flat gradient and its position in the vector.
+          other: The targets at the last stage, else the gradient of the output.
+          visit: Called with each parameter's flat gradient and its position in the vector.
         """
 
         def take(start: int, weight: Tensor) -> None:
@@ -192,7 +194,10 @@ class HostedStage(HostedModule):
             torch.autograd.backward(y, grad_y, inputs=self.weights)
 
     def _in_parts(self, compute: Callable[..., Tensor], *inputs: Tensor) -> Tensor:
-        """Each part is recomputed for the one backward pass, so counting stays all or nothing."""
+        """Compute in parts of at most `_rows_max` sequences.
+
+        Each part is recomputed within a single backward pass, so counting stays all or nothing.
+        """
         if self._rows_max is None:
             return compute(*inputs)
         parts = zip(*(torch.split(each, self._rows_max) for each in inputs), strict=True)
@@ -212,7 +217,7 @@ class HostedStage(HostedModule):
         largest = float(losses.detach().abs().max())
         if (
             not largest <= LOSS_MAX
-        ):  # true of NaN as well. No record can say more, and nothing trains there
+        ):  # also catches NaN. A record cannot hold a larger loss, and training has diverged by then
             raise NonFiniteError(f"the loss is {largest:.3g}")
         return losses
 
@@ -229,7 +234,7 @@ class HostedStage(HostedModule):
         return x if self.is_first else x.requires_grad_()
 
     def _differentiate(self, y: Tensor, grad_y: Tensor, x: Tensor, *, count: bool) -> Tensor | None:
-        """Return the gradient for `x`, and count the parameters' gradient if asked to and all of it is finite."""
+        """Return the gradient for `x`, and count the parameters' gradient if `count` is set and it is finite."""
         microbatches = self._microbatches(x)
         inputs = [] if self.is_first else [x]
         passed_on = self.differentiate(y, grad_y, inputs, count=microbatches if count else 0)
@@ -242,12 +247,12 @@ class HostedStage(HostedModule):
     # --- the step ----------------------------------------------------------------------------------------------
 
     def apply_step(self, mean_gradient: Tensor, *, clip_scale: float, step: int) -> None:
-        """Do the optimizer step and forget what was counted.
+        """Apply the optimizer step, and reset the accumulated gradient.
 
         Args:
-          mean_gradient: (n,), over the step's microbatches, the same bits at every replica.
-          clip_scale: what clipping by the global norm across stages makes of it, at most 1.
-          step: must be `version`, which is one more afterwards.
+          mean_gradient: The (n,) mean over the step's microbatches, bit-identical at every replica.
+          clip_scale: The factor from clipping by the global norm across stages, at most 1.
+          step: Must equal `version`, which is then incremented.
         """
         if step != self.version:
             raise LocalProtocolError(f"step {step} cannot follow version {self.version}")

@@ -18,11 +18,11 @@ from murmura.swarm.units import Unit
 
 MODE: Final = "pipeline"
 JOURNAL: Final = "records.msgpack"
-"""In the run's folder: the records that the members decided."""
+"""The file of decided records, in the run's directory."""
 
 
 def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
-    """Refuse a wish for a stage that the run does not have."""
+    """Reject a requested stage that the run does not have."""
     stages = pipeline_of(run).stages
     if node_options.stage is not None and node_options.stage >= stages:
         raise ValueError(
@@ -48,7 +48,7 @@ def check_data(run: RunSpec, path: str) -> str:
 
 
 def last_members(folder: Path) -> frozenset[PeerID]:
-    """Return the members of the last record that was written down; a journal that cannot be read names nobody."""
+    """Return the members of the journal's last record, or an empty set if the journal is unreadable."""
     try:
         record = last_record(folder / JOURNAL)
     except (OSError, SchemaError):
@@ -59,12 +59,12 @@ def last_members(folder: Path) -> frozenset[PeerID]:
 
 
 def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
-    """Name all stages."""
+    """Return the part names of all stages."""
     return tuple(f"stage/{stage}" for stage in range(pipeline_of(run).stages))
 
 
 def waits_for(section: Mapping[str, Any]) -> str:
-    """Say what a draining member waits for."""
+    """Describe what a draining member is waiting for."""
     if not section.get("member"):
         return ""
     if section.get("asked_to_stay"):
@@ -76,7 +76,7 @@ def waits_for(section: Mapping[str, Any]) -> str:
 
 
 def nodes_to_start(run: RunSpec) -> int:
-    """Count a node for each replica of each stage."""
+    """Return the number of nodes needed to start: one per required replica of each stage."""
     pipeline = pipeline_of(run)
     return pipeline.stages * pipeline.replicas_to_start
 

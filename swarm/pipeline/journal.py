@@ -15,7 +15,7 @@ from murmura.protocols.pipeline.view import Record
 from murmura.protocols.schema import decode, encode
 
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
-"""At some 500 bytes a record more than 100,000 steps; then the older half is dropped."""
+"""At about 500 bytes per record, this holds over 100,000 steps. The older half is then dropped."""
 
 
 class Journal:
@@ -29,7 +29,7 @@ class Journal:
     def append(self, record: Record) -> None:
         """Write one record, or raise OSError and write nothing of it, as on a full disk."""
         if not self._is_whole and self._path.exists():
-            # What a crash cut off would hide all that comes after it.
+            # A record truncated by a crash would hide all later ones.
             os.truncate(self._path, _last_span(self._path)[1])
         self._is_whole = True
         if self._path.exists() and self._path.stat().st_size > self._bytes_max // 2:
@@ -37,12 +37,12 @@ class Journal:
         data = msgpack.packb(encode(record))
         with self._path.open("ab", buffering=0) as file:
             before = file.tell()
-            if file.write(data) != len(data):  # a disk that fills up takes what fits
+            if file.write(data) != len(data):  # a full disk writes only what fits
                 file.truncate(before)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def put_aside(self) -> None:
-        """Begin anew: what was written is of a history that has ended. Best effort, as all of the journal."""
+        """Set the files of an abandoned history aside, and start an empty journal. Like all journaling, this is best effort."""
         self._is_whole = False
         for path in (self._path, self._path.with_suffix(".old")):
             with suppress(OSError):
@@ -60,7 +60,7 @@ def last_record(path: Path) -> Record | None:
 
 
 def _last_span(path: Path) -> tuple[int, int]:
-    """Return where the last record at `path` begins and ends, one that is cut off left out; some 100 MB/s."""
+    """Return the start and end offsets of the last complete record at `path`. It scans about 100 MB/s."""
     begins = ends = 0
     with path.open("rb") as file:
         unpacker = msgpack.Unpacker(file)
@@ -72,7 +72,7 @@ def _last_span(path: Path) -> tuple[int, int]:
 
 
 def read_journal(path: Path) -> Iterator[Record]:
-    """Yield the records kept at `path`, oldest first; a record cut off by a crash ends the file."""
+    """Yield the records kept at `path`, oldest first; a record truncated by a crash ends the file."""
     for part in (path.with_suffix(".old"), path):
         if part.exists():
             with part.open("rb") as file:

@@ -13,7 +13,7 @@ from torch import Tensor
 class _Forward:
     x: Tensor
     y: Tensor
-    """With its graph."""
+    """The output, with its autograd graph."""
     size_bytes: int
 
 
@@ -32,11 +32,11 @@ class KeptForwards:
         """Tokens -> measured bytes. Not proportional, because long inputs may be recomputed."""
 
     def has_room(self, x: Tensor) -> bool:
-        """Tell whether what a forward of `x` leaves behind fits, as far as that is known."""
+        """Return whether the activations of `x` fit in the cache, as far as their size is known."""
         return self.used_bytes + self._sizes.get(_tokens(x), 1) <= self.room_bytes
 
     def add(self, key: Hashable, x: Tensor, compute: Callable[[Tensor], Tensor]) -> Tensor:
-        """Return what `compute` makes of `x`, and keep its graph if it fits."""
+        """Return `compute(x)`, and cache its graph if it fits."""
         self._drop(key)
         if _tokens(x) in self._sizes:
             y = compute(x)
@@ -51,14 +51,14 @@ class KeptForwards:
         return y
 
     def take(self, key: Hashable, x: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Return input and output of a forward, and forget it; None when there is none of this very input."""
+        """Remove a cached forward pass and return its input and output, or None if there is none for exactly this input."""
         forward = self._drop(key)
         if forward is None or not torch.equal(forward.x.detach(), x):
             return None
         return forward.x, forward.y
 
     def clear(self) -> None:
-        """The parameters have changed, or will."""
+        """Empty the cache, as when the parameters change."""
         self._forwards.clear()
         self.used_bytes = 0
 

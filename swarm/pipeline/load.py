@@ -11,7 +11,7 @@ from murmura.swarm.pipeline.shapes import as_sent, output_spec
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:
-    """Return what a step asks of so many nodes, spread evenly over the stages."""
+    """Return the load of one step on this many nodes, spread evenly over the stages."""
     pipeline = pipeline_of(run)
     model, stages = pipeline.model, pipeline.stages
     size = DTYPE_BYTES[model.dtype]
@@ -29,10 +29,12 @@ def load(run: RunSpec, nodes: int) -> StepLoad:
 
 
 def _transfers(stages: int, *, direct: bool) -> int:
-    """Count how often a microbatch's activations, or their gradient, are sent.
+    """Return how often a microbatch's activations or their gradient are sent.
 
-    Directly, once forwards and once backwards between two stages. Through the trainer, forwards a stage but the last returns them, and one but the first is given them. Backwards the
-    first is given a gradient, and one in the middle input and gradient; it returns another gradient, as the last one does.
+    A direct run sends them once in each direction between adjacent stages. Otherwise they pass through the trainer. In
+    the forward pass, every stage but the last returns activations, and every stage but the first receives them. In the
+    backward pass, the first stage receives a gradient, and each middle stage its input and a gradient. Every stage but
+    the first returns a gradient.
     """
     if stages == 1:
         return 0

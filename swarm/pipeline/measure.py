@@ -16,16 +16,15 @@ from murmura.swarm.pipeline.hosted_stage import HostedStage, open_stage
 from murmura.swarm.pipeline.shapes import input_spec, target_spec
 
 _STEPS: Final = 2
-"""The first one takes memory for the optimizer."""
+"""The first step allocates the optimizer's state."""
 _ROOM_BYTES: Final = 1 << 40
 """One microbatch's activations fit on any machine that can hold the stage."""
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:
-    """Yield, for each stage, the samples a second of forward and backward, as a host of it is asked for, and of its steps. Needs
-    no data.
+    """Yield each stage's samples per second, including forward passes, backward passes and optimizer steps.
 
-    Raises DeviceError.
+    It needs no data. Raises DeviceError.
     """
     pipeline = pipeline_of(run)
     for stage in range(pipeline.stages):
@@ -44,7 +43,7 @@ def _step_s(hosted: HostedStage) -> float:
 
 
 def _microbatch(hosted: HostedStage) -> Callable[[], object]:
-    """Return the work for one microbatch at one stage: a forward, and the backward of it."""
+    """Return a function that runs one microbatch's forward and backward passes at a stage."""
     run, stage = hosted.run, hosted.stage
     x = _random(input_spec(run, stage, 1).dtype, input_spec(run, stage, 1).shape)
     if hosted.is_last:

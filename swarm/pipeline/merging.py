@@ -55,13 +55,13 @@ class Merging:
         self._ledger = ledger
         self._core = Merge(me, settings.silence_s, settings.stages, now_s=trio.current_time())
         self.ended: HistoryEndsError | None = None
-        """Why this peer ends, when it does."""
+        """Set when this node's history has lost a fork."""
         self._changed = trio.Event()
         self._met: set[int] = set()
-        """Other histories that were told of."""
+        """The other histories that have been logged."""
 
     async def run(self) -> None:
-        """Look for others until cancelled. Raises HistoryEndsError when the run that we are in is to end for us."""
+        """Look for other histories until cancelled. Raises HistoryEndsError if this node must abandon its own."""
         while self.ended is None:
             record = self._record()
             if record is not None:
@@ -72,7 +72,7 @@ class Merging:
         raise self.ended
 
     def told(self, peer: PeerID, theirs: Record) -> None:
-        """A peer says that it is in a run with this newest record."""
+        """Handle a peer's claim that it is in a history whose newest record is `theirs`."""
         ledger, ours = self._ledger(), self._record()
         if ours is None:
             return
@@ -84,7 +84,7 @@ class Merging:
         self._do(effects, ours)
 
     def _say_that_it_stays(self, ours: Record, theirs: Record) -> None:
-        """Once for each history that is met."""
+        """Log that this history wins, once for each other history."""
         history = history_of(theirs.epoch)
         if history in self._met or len(self._met) >= _MET_MAX:
             return

@@ -59,9 +59,9 @@ from murmura.swarm.state.transfer import FetchError
 log = logging.getLogger(__name__)
 
 _STEPS_LATELY: Final = 64
-"""A stage is applied that many steps late at most; then its peer is no member any more."""
+"""A stage applies a step at most this many steps late. Beyond that, its peer is no longer a member."""
 _REST_SHARE: Final = 1 / 3
-"""Of a drain's time: for the step in flight to be decided, so that all stages end at one step."""
+"""The fraction of a drain's time reserved for deciding the step in flight, so that all stages end at the same step."""
 _BACK_REST_S: Final = 4.0
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
@@ -98,9 +98,9 @@ class PipelineMode:
         self._last: Record | None = None
         self._last_step: Record | None = None
         self._steps_lately: dict[int, Record] = {}
-        """By step, the records that committed the last ones."""
+        """The records that committed the most recent steps, by step."""
         self._complete = False
-        """The last step of the run is committed; nothing goes on any more."""
+        """The run's last step is committed."""
         self._held_out: float | None = None
         self._final = FinalValidation(wanted=False)
         self._step_s: float | None = None
@@ -109,20 +109,20 @@ class PipelineMode:
         self._journal = Journal(context.folder / JOURNAL)
         self._begun = False
         self._given_up: HistoryEndsError | None = None
-        """Until this node is in the other history."""
+        """The abandoned history, until this node has joined the other one."""
         self._came_with: Record | None = None
-        """The newest record of what is on this node's disk, until it is in the run."""
+        """The newest record on this node's disk, until the node is in the run."""
         self._gave_up = ""
-        """What became of the last history that this node has given up."""
+        """A description of the last history that this node abandoned."""
         self._goes_back = False
-        """This life in the run is over: the next one begins with what is on the disk."""
+        """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
 
     @property
     def limits(self) -> Limits:
         return limits_of(self._run)
 
-    # --- what the node calls ---
+    # --- interface to the node ---
 
     def wire(self) -> Mapping[str, Endpoint]:
         if self._peer is None or self._generation is None:
@@ -139,14 +139,14 @@ class PipelineMode:
         fresh = not self._begun or self._goes_back or self._given_up is not None
         restart = await self._from_disk() if fresh else None
         self._goes_back = False
-        # Who has been in the run before does not begin it anew: it goes on from its disk, or joins.
+        # A former member never creates the run again: it resumes from disk, or joins.
         has_checkpoint = restart is not None and restart.found.disk.claims
         founder = not has_checkpoint and await context.founding()
         stage, fits = placement_of(
             self._run, node_options.stage, context.fitting_stages, context.rng
         )
         options = PeerOptions(
-            founder=founder and not self._begun,  # a restarted service joins the run that it began
+            founder=founder and not self._begun,  # a restarted service joins the run that it created
             observer=not node_options.host,
             restart=restart,
             stage=stage,
@@ -194,7 +194,7 @@ class PipelineMode:
                 self._peer = self._resources = self._generation = None
 
     def _note_end(self, peer: PipelinePeer) -> None:
-        """When another history stays, this service fails, and is begun again as a joining peer to that one."""
+        """Record a lost fork. The service then fails, restarts, and joins the winning history."""
         if peer.merging.ended is not None:
             self._given_up = peer.merging.ended
             self._came_with = self._given_up.ours
@@ -202,9 +202,9 @@ class PipelineMode:
             log.warning("%s", self._given_up)
 
     async def _go_back(self) -> None:
-        """End this life if there is something on the disk to go on from. Raises OutlivedError, else never returns.
+        """Roll back by raising LostMajorityError. If there is nothing on disk to resume from, wait forever.
 
-        What this node still holds is newer than its last checkpoint, and others may have written the same step.
+        The current state is saved first: it is newer than the last checkpoint, and others may have saved the same step.
         """
         peer, resources = self._peer, self._resources
         assert peer is not None
@@ -222,9 +222,9 @@ class PipelineMode:
         )
 
     async def drain(self, deadline_s: float) -> None:
-        """Finish the step in progress if there is time, hand over by leaving the view, and withdraw.
+        """Finish the current step if there is time, leave the view, and withdraw from the DHT.
 
-        After that no step is committed that this node's state lacks, if it was the last that had its stage.
+        If this node is its stage's last replica, no step that its state lacks is committed afterwards.
         """
         peer = self._peer
         if peer is None:
@@ -345,7 +345,7 @@ class PipelineMode:
         except FetchError as error:
             raise StageMissingError(f"nothing was written to {path}: {error}") from error
 
-    # --- pieces ---
+    # --- helpers ---
 
     def _waiting_for(self, ledger: Ledger) -> str | None:
         if self._complete and not ledger.leaving:
@@ -369,7 +369,7 @@ class PipelineMode:
         return restarting.problem if restarting is not None else ""
 
     def _waits_to_begin(self, ledger: Ledger) -> bool:
-        """Tell whether the run has not begun because it wants more peers for that."""
+        """Return whether the run is waiting for more peers before its first step."""
         begun = self._last is None or self._last.step > self._run.first_step or ledger.tally.counted
         return not begun and not ledger.view.staffed(
             self._spec.stages, self._spec.replicas_to_start
@@ -396,7 +396,7 @@ class PipelineMode:
             generation.server.before_step(hosted)
 
     async def _on_disk(self, stage: int, record: Record) -> Mapping[str, Tensor] | None:
-        """Return the state of a stage after a record, when it was written here: a term has one history."""
+        """Return a stage's checkpoint after a record, if this node has it. The term and step identify the state."""
         keeper = self._context.keeper
         for checkpoint in await keeper.scan(self._spec.steps):
             manifest = checkpoint.manifest
@@ -405,11 +405,11 @@ class PipelineMode:
         return None
 
     async def _from_disk(self) -> RestartOptions | None:
-        """Return what this node can go on from; None when it is nothing, or when it is to start anew."""
+        """Return what this node can resume from, or None if there is nothing or it must start from scratch."""
         node_options, keeper = self._context.wishes, self._context.keeper
         if not node_options.host or node_options.begin_anew:
             return None
-        # Whole before it is claimed: others will count on it.
+        # Verify checkpoints before offering them, because others will depend on them.
         verified = [
             checkpoint
             for checkpoint in await keeper.scan(self._spec.steps)
@@ -434,7 +434,7 @@ class PipelineMode:
             found=found,
             folder=folder,
             load=load,
-            new_epoch=node_options.new_epoch and not self._begun,  # a word for one start
+            new_epoch=node_options.new_epoch and not self._begun,  # applies to one start only
             gives_way=self._given_up is not None,
         )
 
@@ -450,18 +450,18 @@ class PipelineMode:
     async def _stepped(self, part: Part) -> None:
         if self._resources is not None:
             part = dataclasses.replace(part, facts=self._facts, cadence_bytes=self._cadence_bytes)
-            last = part.version >= self._spec.steps  # no later one will make up for it
+            last = part.version >= self._spec.steps  # no later checkpoint will follow
             await self._context.keeper.offer(part, self._resources.compute, last=last)
 
     def _facts(self, version: int) -> PartFacts:
-        """Keep the record that committed the step with the state after it: it says whose history this is."""
+        """Return a checkpoint's metadata. It includes the record that committed the step, which identifies the history."""
         record = self._steps_lately.get(version)
         if record is None:
             return PartFacts(epoch=self._last.epoch if self._last is not None else 0)
         return PartFacts(epoch=record.epoch, note=bytes(msgpack.packb(encode(record))))
 
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
-        """Read the text and begin to train; without it this node still hosts its stage."""
+        """Read the data and start training. Without data, this node still hosts its stage."""
         node_options = self._context.wishes
         if not node_options.train:
             return
@@ -473,7 +473,7 @@ class PipelineMode:
             kept_in=self._context.folder,
         )
         try:
-            # A pattern may name a whole machine: a node that is asked to leave does not wait for its end.
+            # A pattern may match a whole file system, so a stopping node does not wait for the read.
             text = await trio.to_thread.run_sync(load, abandon_on_cancel=True)
             dataset = await trio.to_thread.run_sync(
                 microbatches_over, text, self._run, node_options.data, abandon_on_cancel=True
@@ -491,12 +491,12 @@ class PipelineMode:
             await self._final.run(peer, self._context.rng, self._context.keeper)
 
     def _syncing(self, reason: str) -> None:
-        """Called when a stage's state is to be loaded, and when this node has been expelled."""
+        """Called when a stage's state must be loaded, and when this node has been evicted."""
         self._context.life.needs_state(self.name, reason)
         self._note_membership()
 
     def _note_membership(self) -> None:
-        """Members are in the directory; non-members look there. One that has left does neither."""
+        """Announce a member in the DHT, or search it as a non-member. A node that has left does neither."""
         member = self._peer is not None and self._peer.ledger.member is not None
         self._presence.announce(b"" if member else None)
         self._presence.search(searching=not member and not self._left.is_set())
@@ -547,7 +547,7 @@ class PipelineMode:
             store.record(validation)
 
     def _is_in(self, record: Record, came_with: Record) -> None:
-        """We are in the run. If it is another history than our disk's, nothing there may ever be taken for a part of it."""
+        """Handle this node's admission. If it joined another history, set its files aside so that the two are never mixed."""
         self._given_up = self._came_with = None
         if is_of_history(record, came_with.epoch, 0):
             return
@@ -561,7 +561,7 @@ class PipelineMode:
         log.warning("joined another history of the run, and abandoned %s", self._gave_up)
 
     def _write_down(self, record: Record) -> None:
-        """Keep a record in the journal. Training does not need it: on a full disk it goes on and says so."""
+        """Append a record to the journal. Training does not need it, so a full disk is only reported."""
         try:
             self._journal.append(record)
         except OSError as error:

@@ -7,7 +7,7 @@ from typing import Final, Literal, TypeAlias
 Pass: TypeAlias = Literal["forward", "backward", "loss"]
 
 _LAST: Final = 16
-"""So many microbatches count, about. The first ones are slower than all others, since memory is taken and code is loaded."""
+"""The approximate number of microbatches averaged. The first ones are slower, because memory is allocated and code is loaded."""
 
 
 class Pace:
@@ -20,7 +20,7 @@ class Pace:
         self._seen: dict[Pass, int] = {}
 
     def took(self, kind: Pass, seconds: float, microbatches: int) -> None:
-        """Note a batch."""
+        """Record the duration of one batched call."""
         seen = self._seen.get(kind, 0)
         share = min(1.0, max(1 / _LAST, 1 / (1 + seen / microbatches)))
         each, before = seconds / microbatches, self._seconds.get(kind, 0.0)
@@ -29,7 +29,7 @@ class Pace:
 
     @property
     def microbatches_per_second(self) -> float:
-        """Both ways through the stage; 0 until enough were computed to say it."""
+        """The throughput of forward and backward passes together; 0 until enough microbatches are measured."""
         needed: tuple[Pass, ...] = ("loss",) if "loss" in self._seen else ("forward", "backward")
         if any(self._seen.get(kind, 0) < _LAST for kind in needed):
             return 0.0

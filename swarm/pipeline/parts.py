@@ -38,7 +38,7 @@ def stage_part(hosted: HostedStage) -> Part:
 
 
 def stage_specs(hosted: HostedStage) -> dict[str, TensorSpec]:
-    """Describe what a snapshot of this stage holds."""
+    """Describe the tensors in a snapshot of this stage."""
     return expected_specs(hosted.state())
 
 

@@ -3,7 +3,7 @@
 Everything here runs on the event loop. `protocols.pipeline` makes the decisions, and the compute thread does the tensor
 work.
 
-    peers' casts --> Ledger --effects--> casts, reduction, the stage's state (swarm.pipeline.stage_state)
+    peers' casts --> Ledger --effects--> casts, all-reduce, the stage's state (swarm.pipeline.stage_state)
     records, leases, answers --> Trainer --effects--> calls to stages (swarm.pipeline.trainer_shell)
 """
 
@@ -121,7 +121,7 @@ log = logging.getLogger(__name__)
 _LEASE_S: Final = 60.0
 _MUTED_S: Final = 0.5
 _SAY_STEPS_S: Final = 10.0
-"""Records that change no members are told so often; all of them at debug."""
+"""Records that change no members are logged at most this often at INFO level, and otherwise at DEBUG level."""
 _TRAINER_EVENTS: Final = (
     RecordLearned, LeaseReceived, CallAnswered, CallFailed, SettleAnswered, ClaimAnswered, TrainerTick, NodeLeaves,
 )  # fmt: skip
@@ -129,7 +129,7 @@ AnyEvent: TypeAlias = Event | TrainerEvent
 
 
 def ledger_settings(run: RunSpec) -> LedgerSettings:
-    """Translate the run for the cores."""
+    """Derive the cores' settings from the run."""
     pipeline = pipeline_of(run)
     return LedgerSettings(
         stages=pipeline.stages,
@@ -192,7 +192,7 @@ class PipelinePeer:
         self.draining = False
         self.expulsions = 0
         self.found_false = 0
-        """Members that this node, as the leader, put out of the run for what they had computed."""
+        """The number of members that this node, as the leader, evicted for wrong results."""
         self.counters = HostCounters()
         self.on_announcement: Callable[[Announcement], None] = lambda announcement: None
         """Publishes an announcement. The topic's subscriber sets it."""
@@ -219,18 +219,18 @@ class PipelinePeer:
         self._farewell = Farewell(me, caller, rng)
         self._last: Record | None = None
         self._beginning = False
-        """The checkpoint is being loaded with which we become a member."""
+        """The checkpoint from which this node resumes is being loaded."""
         self._saying_farewell = False
         self._stopping = False
         self._moved_on = trio.Event()
-        """Set, and replaced, when a record is learned or another ledger begins."""
+        """Set and replaced when a record is learned or the ledger is replaced."""
         self._said_step_s = -math.inf
         before = restart.found.disk.incarnation if restart is not None else None
         self._incarnation = rng.getrandbits(62) if before is None else before
         self._given_up = given_up
         self.ledger = self._new_ledger(None)
         self.restarting: Restarting | None = None
-        """While this node is back from its disk, until it is in the run."""
+        """Resumes the run after a restart from disk, until this node is a member."""
         self.rollback = Rollback(self, caller)
         self._restart_options = restart
         if restart is not None:
@@ -326,10 +326,10 @@ class PipelinePeer:
     def snapshots(self) -> Snapshots:
         return self.state.snapshots
 
-    # --- what the node calls ---
+    # --- interface to the node ---
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled."""
+        """Run the peer until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self.direct_transfer.run)
             nursery.start_soon(self.state.run)
@@ -353,12 +353,12 @@ class PipelinePeer:
                 self._over = True
 
     def train_on(self, dataset: Sampler) -> None:
-        """Begin to train: from now on leases are asked for."""
+        """Start training. The trainer requests leases from now on."""
         self.shell.dataset = dataset
         self.trainer.paused = False
 
     def drain(self) -> None:
-        """Take nothing new and leave at the next boundary; `hooks.left` is called then."""
+        """Accept no new work, and leave as soon as a record releases this node. `hooks.left` is then called."""
         self.draining = True
         self.trainer.paused = True
         self.feed(DrainWanted(trio.current_time()))
@@ -378,7 +378,7 @@ class PipelinePeer:
                 nursery.start_soon(self._farewell.say)
 
     def contacts_found(self, peers: Sequence[PeerID]) -> None:
-        """The directory, or the transport, named peers that may be members."""
+        """Record possible members that the DHT or the transport has found."""
         known = [peer for peer in peers if not self._is_of_what_ended(peer)]
         if self._given_up is not None:
             known = list(dict.fromkeys((*self._given_up.theirs.view, *known)))
@@ -386,7 +386,7 @@ class PipelinePeer:
         self.feed(ContactsFound(trio.current_time(), self._contacts))
 
     def _is_of_what_ended(self, peer: PeerID) -> bool:
-        """Tell whether it may still be in the history that we have given up, and would take us in again."""
+        """Return whether a peer may still be in the abandoned history, and so could readmit this node to it."""
         ended = self._given_up
         return ended is not None and peer in ended.ours.view and peer not in ended.theirs.view
 
@@ -397,7 +397,7 @@ class PipelinePeer:
         self.feed(Heard(trio.current_time(), peer, announcement))
 
     async def answer_ledger(self, incoming: Incoming) -> Answer:
-        """Take one cast of the `ledger` service; a call is a probe and is answered with nothing."""
+        """Handle one cast of the `ledger` service. A call is a probe, and gets an empty reply."""
         if incoming.message is not None:
             message = decode_message_untrusted(incoming.message)
             self._doubts.heard(incoming.peer)
@@ -428,7 +428,7 @@ class PipelinePeer:
         return await self.host.answer(incoming)
 
     async def answer_state(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `state` service: for our stage, an export, the best model or the initial checkpoint."""
+        """Answer one call of the `state` service: for the hosted stage, an export, the best model or the initial checkpoint."""
         if self.initial is not None and self.initial.is_asked(incoming.message):
             return await self.initial.snapshots.answer(incoming)
         part = state_call_untrusted(StateCall, incoming.message).part
@@ -445,7 +445,7 @@ class PipelinePeer:
         return await self.initial.answer(incoming)
 
     def knows(self, peer: PeerID) -> bool:
-        """Tell whether records are to be expected from this peer."""
+        """Return whether records are to be expected from this peer."""
         restarting, record = self.restarting, self.ledger.record
         if restarting is not None and restarting.core.listens_to(peer):
             return True
@@ -466,7 +466,7 @@ class PipelinePeer:
         )
 
     def counts_on(self, peer: PeerID) -> bool:
-        """Tell whether this is a member, or a trainer that holds a lease, as far as we know."""
+        """Return whether a peer is known to be a member, or a trainer that holds a lease."""
         if peer in self.ledger.view:
             return True
         if self.ledger.lead is not None and self.ledger.lead.leases.held_by(peer):
@@ -493,7 +493,7 @@ class PipelinePeer:
     # --- events and effects ---
 
     def feed(self, event: AnyEvent) -> None:
-        """Let the cores take an event, and do what they say, before anything else happens."""
+        """Pass an event to the cores, and execute their effects before anything else runs."""
         self._driver.feed(event)
 
     def _dispatch(self, event: AnyEvent) -> None:
@@ -581,7 +581,7 @@ class PipelinePeer:
         ledger_s = trio.current_time() + _MUTED_S if self._is_muted else self.ledger.wake_at_s
         return min(ledger_s, self.trainer.wake_at_s)
 
-    # --- back from the disk ---
+    # --- resuming from disk ---
 
     @property
     def _is_muted(self) -> bool:
@@ -641,7 +641,7 @@ class PipelinePeer:
         for effect in self.ledger.start():
             self._do(effect)
         if self.initial is not None:
-            # Like any other first member: others may be needed for what is not on this disk.
+            # Load it like any other initial member, because parts that are not on this disk may come from others.
             record = self.ledger.record
             assert record is not None
             self.state.admitted(Admitted(record, self._wanted_stage or 0, (), synced=True))
@@ -654,7 +654,7 @@ class PipelinePeer:
         self._farewell.learned(record, before)
         self._last = record
         self._note_move()
-        if self.ledger.member is not None:  # the record names this life, not the one before
+        if self.ledger.member is not None:  # the record names this incarnation, not the previous one
             self._given_up = None
             if self.restarting is not None:
                 self.restarting.in_run()
@@ -685,7 +685,7 @@ class PipelinePeer:
         self._moved_on = trio.Event()
 
     def _level_of(self, record: Record, before: Sequence[Member]) -> int:
-        """A fast run commits twenty steps a second: the one line that matters must not drown in those."""
+        """Return a record's log level. A fast run commits twenty steps a second, which would bury the important lines."""
         now_s = trio.current_time()
         if record.members == before and now_s < self._said_step_s + _SAY_STEPS_S:
             return logging.DEBUG
@@ -706,7 +706,7 @@ class PipelinePeer:
         self.feed(ContactsFound(now_s, self._contacts))
         if (
             self.draining
-        ):  # others may need the state we hold, so we go back in with it, to leave again
+        ):  # others may need this state, so rejoin with it and then leave again
             self.feed(DrainWanted(now_s))
         if self._stopping:
             self.feed(StopWanted(now_s))
@@ -745,12 +745,12 @@ class PipelinePeer:
     def _refuses_work(self) -> str | None:
         if not self.draining:
             return self.hooks.refuses_work()
-        # The last one that holds a stage's state serves it until another one does.
+        # A stage's last replica keeps serving until another has the state.
         return None if self.ledger.asked_to_stay else "this node is leaving"
 
     def _start_reduce(self, effect: StartReduce) -> None:
         if self.ledger.broken and self.ledger.synced:
             self._committing.stop()
-            return  # our gradient is of no use: the leader has been told, and fences us
+            return  # the gradient is unusable; the leader knows, and will fence this member
         assert self._nursery is not None
         self._committing.start(effect, self._nursery)

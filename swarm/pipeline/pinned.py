@@ -35,7 +35,7 @@ class _Pin:
     name: str
     step: int
     packed: Packed | None = None
-    """Written by the compute thread."""
+    """The copy, written by the compute thread."""
     snapshot: Snapshot | None = None
 
     def is_due(self, hosted: HostedStage) -> bool:
@@ -44,11 +44,11 @@ class _Pin:
 
 
 class PinnedParameters:
-    """One copy for each of the most recent exporters.
+    """Holds a copy of the stage's parameters for each of the most recent exporters.
 
     Args:
-      hosted: returns the stage while its state is complete.
-      folder: where large copies are spooled.
+      hosted: Returns the stage while its state is complete.
+      folder: The directory in which large copies are spooled.
     """
 
     def __init__(
@@ -99,7 +99,7 @@ class PinnedParameters:
                 pin.packed = Packed.of(hosted.layout.views(hosted.flat), self._folder)
 
     async def run(self) -> None:
-        """Prepare what is requested, until cancelled."""
+        """Prepare the requested copies until cancelled."""
         while True:
             await self._asked.wait()
             self._asked = trio.Event()

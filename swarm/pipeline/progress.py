@@ -43,7 +43,7 @@ class WorkInProgress:
         """Track one call. Repeating it does not extend its lease again.
 
         Args:
-          leased: the trainer holds a lease on it, in the current step.
+          leased: The trainer holds a lease on it, in the current step.
         """
         if leased and call.step != self._step:
             self._step, self._seen = call.step, set()
@@ -74,8 +74,8 @@ class ProgressService:
     """Reports this member's progress to the leader, and answers the service.
 
     Args:
-      is_stalled: whether the compute thread has stopped advancing.
-      reduced_bytes: see `ProgressReport`.
+      is_stalled: Returns whether the compute thread has stopped advancing.
+      reduced_bytes: See `ProgressReport`.
     """
 
     def __init__(

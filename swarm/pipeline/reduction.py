@@ -6,7 +6,7 @@ its data is ready, and nothing arrives unrequested.
 
 Parts travel in chunks, each with its own timeout, so a slow link finishes and a stalled one times out.
 
-A repeated request from the leader, under the same or a later ballot, starts a new exchange. Calls that were waiting for
+A repeated request from the leader, under the same or a later ballot, starts a new all-reduce. Calls that were waiting for
 the old one are answered from the new one, or told that the record is decided.
 """
 
@@ -61,11 +61,11 @@ _WINDOW: Final = 4
 _BLOCK: Final = 1 << 20
 """Elements that are hashed at a time."""
 _NOT_BEGUN_S: Final = 0.1
-"""After this long a member that did not know the reduction yet is asked again."""
+"""The delay before retrying a member that has not started the all-reduce."""
 
 
 class ReductionFailedError(Exception):
-    """The exchange cannot be finished because of one peer."""
+    """The all-reduce cannot finish because of one peer."""
 
     def __init__(self, peer: PeerID, reason: str) -> None:
         super().__init__(f"all-reduce failed at peer {peer.short}: {reason}")
@@ -74,12 +74,12 @@ class ReductionFailedError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ReducedGradient:
-    """The result of a reduction, kept until its step is committed or abandoned."""
+    """The result of an all-reduce, kept until its step is committed or abandoned."""
 
     index: int
     ballot: Ballot
     mean: Tensor
-    """(n,) over the step's microbatches."""
+    """The (n,) mean over the step's microbatches."""
     gradient_hash: bytes
     squared_norm: float
     on_disk: bool = False
@@ -87,13 +87,13 @@ class ReducedGradient:
 
 @dataclass(slots=True)
 class _Exchange:
-    """The state from which one reduction's calls are answered."""
+    """The state from which one all-reduce's calls are answered."""
 
     asked: StartReduce
     gradient: Tensor
     parts: tuple[slice, ...]
     summed: Tensor
-    """Our part of the sum; valid below `ready`."""
+    """This member's part of the sum, valid below `ready`."""
     ready: int = 0
     ahead: dict[int, int] = field(default_factory=dict)
     """Start -> end of the chunks that were summed out of order."""
@@ -114,7 +114,7 @@ class _Exchange:
 
 
 class Reduction:
-    """Runs one node's exchanges, one at a time, and serves `reduce`.
+    """Runs one node's all-reduces, one at a time, and serves `reduce`.
 
     Args:
       is_member: Only members' calls may wait. Others are told to retry, which holds no resources.
@@ -142,13 +142,13 @@ class Reduction:
         self._changed = trio.Event()
         self.bytes_received = 0
         self.progress_bytes = 0
-        """Received or hashed for the next record."""
+        """The bytes received or hashed for the next record."""
 
     def contributes(self, asked: StartReduce) -> bool:
         return self._me in asked.contributors
 
     def decided(self, index: int) -> None:
-        """The record of this index is known: whatever was exchanged for it is over, and its gradient may change."""
+        """End the all-reduce for the decided record `index`. Its input gradient may change from now on."""
         self._decided = max(self._decided, index)
         self._exchange = None
         self.progress_bytes = 0
@@ -157,12 +157,12 @@ class Reduction:
     async def reduce(
         self, asked: StartReduce, gradient: Tensor, note: OnContribution = lambda *_: None
     ) -> ReducedGradient:
-        """Exchange with the group until we hold the whole mean gradient.
+        """All-reduce with the group, and return the mean gradient.
 
         Args:
-          gradient: (n,), our sum over counted microbatches; not changed, must not change before `decided`.
+          gradient: The (n,) local sum over counted microbatches. It is only read, and must not change before `decided`.
         Raises:
-          ReductionFailedError: names the peer that could not deliver.
+          ReductionFailedError: Names the peer that could not deliver.
         """
         parts = part_slices(gradient.numel(), len(asked.group))
         mine = asked.group.index(self._me)
@@ -265,7 +265,7 @@ class Reduction:
             return await self._codec.run_own(tensor_untrusted, answer.tensors[0], spec, "the part")
 
     async def _ask(self, peer: PeerID, service: str, call: PartCall) -> Answer:
-        """Ask again while the peer has not begun."""
+        """Call a peer, retrying while it has not started the all-reduce."""
         deadline_s = trio.current_time() + self._wait_s
         while True:
             left_s = max(0.0, deadline_s - trio.current_time())
@@ -278,7 +278,7 @@ class Reduction:
                     raise
             await trio.sleep(_NOT_BEGUN_S)
 
-    # --- answering ---
+    # --- serving ---
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call of the `reduce` service, once its data is there."""
@@ -300,7 +300,7 @@ class Reduction:
         raise Refusal("busy", "this member has not started that reduction", _NOT_BEGUN_S)
 
     def _part_now(self, call: PartCall, peer: PeerID) -> Tensor | None:
-        """Return what is asked for, or None while it is not there yet. Raises Refusal."""
+        """Return the requested data, or None if it is not ready. Raises Refusal."""
         if call.index <= self._decided:
             raise Refusal("step-passed", "that record is decided")
         exchange = self._exchange
@@ -328,7 +328,7 @@ class Reduction:
 
 
 async def _windowed(job: Callable[[slice], Awaitable[None]], chunks: Sequence[slice]) -> None:
-    """Do the job for the first chunk, which shows what the peers support, then for several at a time."""
+    """Run the job for the first chunk, which shows what the peers support, and then for several at a time."""
     remaining = iter(chunks)
     await job(next(remaining))
 
@@ -340,7 +340,7 @@ async def _windowed(job: Callable[[slice], Awaitable[None]], chunks: Sequence[sl
 
 
 async def _together(job: Callable[[T], Awaitable[None]], items: Sequence[T]) -> None:
-    """Do the job for all items at once; the first failure ends the others and is raised as it is."""
+    """Run the job for all items concurrently. The first failure cancels the others, and is raised unwrapped."""
     failures: list[ReductionFailedError] = []
 
     async def attempt(item: T, scope: trio.CancelScope) -> None:

@@ -29,10 +29,10 @@ class ReferenceResult:
     losses: tuple[float, ...]
     """Mean training loss of each step, before it was applied, nats per token."""
     held_out: dict[int, float]
-    """Optimizer steps applied -> held-out loss; always has 0 and the last one."""
+    """Optimizer steps applied -> validation loss. It always includes 0 and the last step."""
     parameters: dict[str, Tensor]
     tokens_per_second: float
-    """Of training alone, evaluations left out."""
+    """Training throughput, excluding evaluation."""
 
 
 def train_reference(
@@ -41,7 +41,7 @@ def train_reference(
     """Train for `training.steps` steps.
 
     Args:
-      on_step: called with the steps done and the last training loss.
+      on_step: Called with the steps done and the last training loss.
     """
     pipeline = pipeline_of(run)
     model = build_stage(pipeline.model, 1, 0, run.seed)
@@ -65,7 +65,7 @@ def train_reference(
 
 @torch.no_grad()
 def held_out_loss(model: StageModule, run: RunSpec, dataset: Sampler) -> float:
-    """Return the mean held-out loss in nats per token."""
+    """Return the mean validation loss in nats per token."""
     count = pipeline_of(run).evaluation_microbatches
     return (
         sum(_loss(model, run, dataset.held_out_batch(index)).item() for index in range(count))
@@ -74,7 +74,7 @@ def held_out_loss(model: StageModule, run: RunSpec, dataset: Sampler) -> float:
 
 
 def parameter_difference(found: Mapping[str, Tensor], reference: Mapping[str, Tensor]) -> float:
-    """Return the largest, over the tensors, of the norm of the difference over the norm of the reference."""
+    """Return the largest relative error of any tensor: the norm of its difference divided by the reference's norm."""
     if found.keys() != reference.keys():
         raise ValueError("the two sets of parameters have different names")
     return max(_relative_difference(found[name], tensor) for name, tensor in reference.items())

@@ -37,7 +37,7 @@ _ROUTES_MAX: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replay:
-    """The microbatches of one step. Route n passes through the n-th replica of each other stage."""
+    """Recomputes the microbatches of one step. Route n passes through the n-th replica of each other stage."""
 
     me: PeerID
     step: int

@@ -69,9 +69,9 @@ class FromDisk:
 
     disk: Disk
     checkpoints: dict[bytes, Checkpoint]
-    """By the hash of the file: what a claim names."""
+    """By file hash, as named in an offer."""
     steps: dict[bytes, Record]
-    """By its digest, the record that committed the step of a checkpoint."""
+    """The record that committed each checkpoint's step, by its digest."""
     vote_problem: str = ""
     """Why this node does not vote; empty when it does."""
 
@@ -83,10 +83,10 @@ class RestartOptions:
     found: FromDisk
     folder: Path
     load: Callable[[Offer], Awaitable[Mapping[str, Tensor] | None]]
-    """None when the file is not what it was when it was claimed."""
+    """Loads an offered checkpoint. It returns None if the file has changed since it was offered."""
     new_epoch: bool = False
     gives_way: bool = False
-    """The history on the disk has ended (swarm.pipeline.merging)."""
+    """The history on disk has lost a fork (`merging`)."""
 
 
 def read_disk(
@@ -97,11 +97,13 @@ def read_disk(
     *,
     me: PeerID | None = None,
 ) -> FromDisk | None:
-    """Gather what is there; None when nobody can go on with that. In a thread: reads the whole journal.
+    """Read this node's stored state, or return None if it cannot help to resume.
+
+    It reads the whole journal, so call it in a thread.
 
     Args:
-      checkpoints: newest first.
-      me: this node. Without a checkpoint it is needed all the same, if it is one of those who decide how the run goes on.
+      checkpoints: Newest first.
+      me: This node. A voter is needed even if it has no checkpoint.
     """
     offers: list[Offer] = []
     by_root: dict[bytes, Checkpoint] = {}
@@ -125,7 +127,7 @@ def read_disk(
                 newest = record
     except (OSError, SchemaError, ValueError) as error:
         log.warning("the journal cannot be read to its end: %s", error)
-    for record in committed:  # they name members, too, where the journal is lost
+    for record in committed:  # these also name members, in case the journal is lost
         companions.add(record)
     if newest is None or not (offers or decides_after(newest, me)):
         return None
@@ -142,7 +144,7 @@ def read_disk(
 
 
 def _kept(path: Path, run: RunID) -> tuple[Kept, str]:
-    """Return what this node has voted, and why that cannot be known."""
+    """Return the vote file's contents, and a description of the problem if it is unusable."""
     try:
         return read_vote(path, run), ""
     except FileRefusedError as refused:
@@ -156,7 +158,7 @@ def _kept(path: Path, run: RunID) -> tuple[Kept, str]:
 
 
 def _offer(checkpoint: Checkpoint) -> tuple[Offer, Record] | None:
-    """Return what a checkpoint stands for; None when its manifest does not say which record made it."""
+    """Return a checkpoint's offer and record, or None if its manifest has no valid record."""
     manifest = checkpoint.manifest
     name, _, stage = manifest.part.partition("/")
     try:
@@ -209,7 +211,7 @@ class Restarting:
         self._run = run
         self._kept = Kept(incarnation=incarnation, vote=found.disk.vote)
         self._on_disk = found.disk.incarnation is not None
-        """Whether a life after this one would be the same member."""
+        """Whether the incarnation is persisted, so that a restart would reuse it."""
         self._begin = begin
         self._note = note
         self.core = Restart(
@@ -225,7 +227,10 @@ class Restarting:
 
     @property
     def mutes_ledger(self) -> bool:
-        """Nobody is asked to let us in while we may be about to begin; who has no checkpoint never is, and only votes."""
+        """Whether join requests are suppressed, because a term may be about to start.
+
+        A node without checkpoints only votes, and is never muted.
+        """
         return self.core.phase is Phase.WAITING and bool(self.found.disk.claims)
 
     @property
@@ -234,9 +239,9 @@ class Restarting:
         return self.found.vote_problem if self.core.phase is not Phase.DONE else ""
 
     async def run(self) -> None:
-        """Take part until cancelled."""
+        """Run the protocol until cancelled."""
         if not self.found.vote_problem:
-            # Before anybody hears it. On a full disk a node takes part as well, and is somebody else the next time.
+            # Persist the incarnation before sending it. If the disk is full, continue, and use a new one next time.
             await self._write(self._kept)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write_what_is_due)
@@ -246,7 +251,7 @@ class Restarting:
         self._driver.feed(Heard(trio.current_time(), peer, message))
 
     def in_run(self) -> None:
-        """The ledger says that we are a member."""
+        """Record that the ledger has admitted this node."""
         if self.core.phase is not Phase.DONE:
             self._driver.feed(InRun(trio.current_time()))
         if not self._is_in_run:
@@ -254,16 +259,16 @@ class Restarting:
             self._send.send_nowait(_Spend())
 
     async def begins(self) -> None:
-        """Return when the disk says that this member has begun: in another life we are another one."""
+        """Retire the persisted incarnation, so that this node is a different member after a restart."""
         if self.found.vote_problem:
-            return  # nothing of this life is on the disk, and what cannot be read stays until the journal has the record
+            return  # this incarnation is not on disk, and the unreadable file stays until the journal has the record
         await self._spend()
 
     async def _spend(self) -> None:
-        """Have it on disk that whom we waited as is over; when the disk is full, wait until it is not."""
+        """Remove the incarnation from the vote file, retrying while the disk is full."""
         self._kept = dataclasses.replace(self._kept, incarnation=None)
         async with self._writing:
-            pass  # a write that is under way may be the first that succeeds
+            pass  # a write in flight may be the first that succeeds
         while self._on_disk:
             if await self._write(self._kept):
                 return
@@ -304,7 +309,7 @@ class Restarting:
             self._driver.feed(VoteWritten(trio.current_time(), ok))
 
     async def _forget_waiting(self) -> None:
-        """The journal has the record by which we are in the run. That makes history of a vote that cannot be read."""
+        """Retire the incarnation after an admission. Once the journal has that record, an unreadable vote is obsolete too."""
         if self.found.vote_problem:
             await trio.to_thread.run_sync(sync_file, self._folder / JOURNAL)
             self._on_disk = True

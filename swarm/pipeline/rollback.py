@@ -25,7 +25,7 @@ from murmura.swarm.pipeline.merging import RESTART_SERVICE
 log = logging.getLogger(__name__)
 
 _TOLD_S: Final = 1.0
-"""What was cast is on its way by then."""
+"""The time allowed for the casts to be sent."""
 
 
 class Member(Protocol):
@@ -47,7 +47,7 @@ class Rollback:
         self._lost = LostStages(patience_s=LOST_SILENCES * member.settings.silence_s)
 
     async def run(self) -> None:
-        """Look, as long as we lead, whether all have to go back. Returns when this node has to."""
+        """While this node leads, check whether the run must roll back. Return when this node must."""
         while not self.due.is_set():
             await trio.sleep(self._member.settings.silence_s)
             ledger = self._member.ledger
@@ -70,7 +70,7 @@ class Rollback:
         self.due.set()
 
     def heard(self, peer: PeerID, message: RestartCast, record: Record) -> None:
-        """Take a cast of the `restart` service, as a member by this record."""
+        """Handle a cast of the `restart` service, as a member of `record`."""
         match message:
             case Back():
                 self._meet_back(peer, message, record)
@@ -81,10 +81,10 @@ class Rollback:
                     )
                     self.due.set()
             case _:
-                pass  # of those who are back, among themselves
+                pass  # the other messages are for returning nodes
 
     def _meet_back(self, peer: PeerID, back: Back, record: Record) -> None:
-        """Say that the run goes on, unless it cannot: now, or ever without those that are back."""
+        """Tell a returning node that the run is in progress, if it has a majority. Roll back if it can never regain one."""
         self._lost.back(peer, {claim.stage for claim in back.claims})
         if self._lost_majority.back(record, peer, back.incarnation):
             if not self._member.draining:

@@ -36,24 +36,27 @@ from murmura.swarm.pipeline.shapes import input_spec, output_spec
 log = logging.getLogger(__name__)
 
 _SHARE: Final = 0.01
-"""Of all microbatches: of the leader's own as many times more as there are members, but no more than `_SHARE_MAX`."""
+"""The fraction of all microbatches to check.
+
+The leader multiplies it by the number of members, up to `_SHARE_MAX`, and applies that to its own microbatches.
+"""
 _SHARE_MAX: Final = 0.2
 _SHARE_IN_DOUBT: Final = 0.5
-"""After somebody was wrong once."""
+"""The fraction checked after a wrong result."""
 _STRIKES: Final = 2
-"""Wrong so often, it is no accident."""
+"""This many wrong results are not an accident."""
 _CALM: Final = 50
-"""After so many looks at which all was well, what was seen before is forgotten."""
+"""Strikes are forgotten after this many consecutive checks pass."""
 _WAITING_MAX: Final = 4
 _ASKED_MAX: Final = 3
-"""Other replicas."""
+"""The limit on other replicas queried per check."""
 _DEADLINE_S: Final = 30.0
 _FAR: Final = 0.2
-"""Of the length of a vector. Machines that compute in bfloat16 are within a twentieth."""
+"""The tolerance, relative to a vector's norm. Machines that compute in bfloat16 are within 0.05."""
 _FAR_TOKENS_MAX: Final = 0.02
 """The share of tokens that may be far off: rounding can send a token to another expert."""
 _SMALL_TOKEN: Final = 0.25
-"""Of the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
+"""Relative to the mean norm. Smaller tokens, such as gradients near zero loss, get the tolerance of this size."""
 
 AskAgain: TypeAlias = Callable[[AskStage, Sequence[WireTensor]], Awaitable[EncodedTensor]]
 
@@ -91,7 +94,7 @@ class SpotChecker:
         found_false: Callable[[PeerID], None],
     ) -> None:
         self.share: float | None = None
-        """Of our own microbatches, where a test wants another one."""
+        """Overrides the fraction of this node's microbatches to check, for tests."""
         self._run = run
         self._stages = pipeline_of(run).stages
         self._me = me
@@ -103,22 +106,22 @@ class SpotChecker:
         self._ask_again = ask_again
         self._found_false = found_false
         self._drawn: dict[int, bool] = {}
-        """Microbatch of the step -> whether it is looked at."""
+        """Microbatch of this step -> whether it is checked."""
         self._attempt: tuple[int, View] | None = None
         self._strikes: Counter[PeerID] = Counter()
         self._reported: set[PeerID] = set()
-        """In this attempt."""
+        """The members reported in this attempt at the step."""
         self._calm = 0
         self._to_do: trio.MemorySendChannel[Answered]
         self._to_do, self._answers = trio.open_memory_channel[Answered](_WAITING_MAX)
 
     def looks_at(self, step: int, microbatch: int) -> bool:
-        """Tell whether the tensors of a microbatch have to come by here. Nobody else can foresee it."""
-        attempt = step, self._view()  # a step that is repeated gets new draws
+        """Return whether a microbatch is checked, so that its tensors must pass through this node. Others cannot predict this."""
+        attempt = step, self._view()  # a repeated step is sampled again
         if attempt != self._attempt:
             self._attempt, self._drawn, self._reported = attempt, {}, set()
         if microbatch not in self._drawn:
-            # Where each stage has one member there is nobody to ask.
+            # With one member per stage, there is no replica to compare with.
             useful = self._leads() and len(self._view()) > self._stages
             self._drawn[microbatch] = useful and self._rng.random() < self._share_now()
         return self._drawn[microbatch]
@@ -129,7 +132,7 @@ class SpotChecker:
         return min(_SHARE_MAX, _SHARE * len(self._view())) if self.share is None else self.share
 
     def note(self, answered: Answered) -> None:
-        """A replica has answered. There may be nothing to compare: the first stage returns no gradient."""
+        """Queue a replica's result if it is to be checked. The first stage returns no gradient, so there may be none."""
         if answered.made and self.looks_at(answered.ask.step, answered.ask.microbatch):
             try:
                 self._to_do.send_nowait(answered)
@@ -137,12 +140,12 @@ class SpotChecker:
                 log.debug("spot check skipped: microbatch=%d", answered.ask.microbatch)
 
     async def run(self) -> None:
-        """Look at what comes, until cancelled."""
+        """Check the queued results until cancelled."""
         async for answered in self._answers:
             await self.look(answered)
 
     async def look(self, answered: Answered) -> None:
-        """Have it computed again, and draw the consequences."""
+        """Have other replicas recompute a call, and give a strike to each member whose result differs."""
         odd = await self._odd_ones(answered)
         for peer in odd:
             self._strike(peer, answered.ask)
@@ -165,11 +168,11 @@ class SpotChecker:
                 self._found_false(peer)
 
     async def _odd_ones(self, answered: Answered) -> list[PeerID]:
-        """Name those whose answers are not what the others say; nobody where that cannot be told."""
+        """Return the members whose results differ from the others', or none if the check is inconclusive."""
         ask = answered.ask
         others = [m.peer for m in self._view().replicas(ask.stage) if m.peer != ask.peer]
         self._rng.shuffle(others)
-        others.sort(key=lambda peer: peer != self._me)  # whom we trust comes first
+        others.sort(key=lambda peer: peer != self._me)  # this node's own result is trusted, so it comes first
         if not others:
             return []
         answers = {ask.peer: await self._tensor(answered, answered.made)}
@@ -192,7 +195,7 @@ class SpotChecker:
         return await self._ask_again(asked, answered.sent)
 
     async def _tensor(self, answered: Answered, made: EncodedTensor) -> Tensor | None:
-        """Return what was made; None when it is no such tensor, which is none of the others' either."""
+        """Decode a result. Return None if it is invalid, which matches no other result."""
         spec_of = output_spec if answered.ask.kind == "forward" else input_spec
         spec = spec_of(self._run, answered.ask.stage, 1, answered.length)
         try:
@@ -204,7 +207,7 @@ class SpotChecker:
 
 
 def _odd_ones(answers: Mapping[PeerID, Tensor | None], me: PeerID) -> list[PeerID] | None:
-    """Compare with our own answer, or with one that more than half agree with; None when there is none."""
+    """Return the peers that differ from this node's result, or else from the majority's. Return None if there is neither."""
     judges = (me,) if me in answers else tuple(answers)
     for judge in judges:
         odd = [peer for peer, made in answers.items() if not _are_alike(answers[judge], made)]

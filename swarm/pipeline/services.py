@@ -34,9 +34,9 @@ from murmura.swarm.state.initial import InitialState
 from murmura.swarm.state.start_calls import START_SERVICE
 
 JOINED_MICROBATCHES: Final = 4
-"""Computed in one go when they wait; more would make the first of them wait too long."""
+"""The limit on queued microbatches that are batched together. More would delay the first one too long."""
 SHORT_HEADER_BYTES: Final = 64 * 1024
-"""Calls, and whatever non-members have to say."""
+"""The header limit for calls, and for all messages from non-members."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,15 +48,15 @@ class PeerOptions:
     observer: bool = False
     """Host nothing; only train."""
     stage: int | None = None
-    """The stage we would like to host; None leaves it to the leader."""
+    """The preferred stage. None leaves the choice to the leader."""
     initial: InitialState | None = None
     """The initial state of a run that starts from another run's checkpoint."""
     restart: RestartOptions | None = None
-    """What this node has of the run on its disk."""
+    """This node's stored state of the run."""
     given_up: HistoryEndsError | None = None
-    """The history of the run that this node was in before, which ended."""
+    """The history that this node has abandoned."""
     in_flight: int = 4
-    """Microbatches our trainer works on at once."""
+    """The initial number of concurrent microbatches of this node's trainer."""
     fits: tuple[int, ...] = ()
     """The stages that this node can hold, the preferred one first; empty for any."""
     folder: Path | None = None
@@ -76,7 +76,7 @@ async def open_peer(
     rng: random.Random,
     hooks: PeerHooks,
 ) -> AsyncIterator[PipelinePeer]:
-    """Make a peer and let it take part until the block ends. Open its endpoints (`wire_of`) inside."""
+    """Create a peer and run it until the block ends. Open its endpoints (`wire_of`) inside the block."""
     async with trio.open_nursery() as nursery:
         peer = PipelinePeer(
             run,
@@ -143,7 +143,7 @@ def _no_tensors(header_bytes_max: int) -> Limits:
 
 
 def limits_of(run: RunSpec) -> Limits:
-    """Bound frames by what this run can need: two activations of a microbatch, or a part of a stage's gradient."""
+    """Return the frame limits of a run: two activations of a microbatch, or a part of a stage's gradient."""
     pipeline = pipeline_of(run)
     model = pipeline.model
     activation = pipeline.sequences * model.context * model.width * DTYPE_BYTES[model.dtype]

@@ -16,11 +16,14 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.models.cut import Cut, cut_for
 
 BLOCK: Final = 64
-"""Numbers that share one scale in 8 bits. A few channels of a transformer are far larger than the rest, and coarsen only these."""
+"""The elements that share one scale in int8 quantization.
+
+A transformer's few outlier channels then coarsen only their own blocks.
+"""
 
 
 def stage_cut(run: RunSpec, stage: int) -> Cut:
-    """Return one stage of a pipeline run."""
+    """Return the layers of one stage."""
     pipeline = pipeline_of(run)
     return cut_for(pipeline.model, stages=pipeline.stages, stage=stage, layers=pipeline.layers)
 
@@ -33,7 +36,7 @@ def input_spec(run: RunSpec, stage: int, microbatches: int, length: int = 0) -> 
 
 
 def output_spec(run: RunSpec, stage: int, microbatches: int, length: int = 0) -> TensorSpec:
-    """Return (B, T, C): what a stage passes on, and the gradient it gets for it. The last stage passes nothing on."""
+    """Return (B, T, C), for a stage's output and its gradient. The last stage has no output."""
     if stage >= pipeline_of(run).stages - 1:
         raise LocalProtocolError("the last stage ends in a loss: it passes no activations on")
     return _activation_spec(run, microbatches, length)
@@ -51,7 +54,7 @@ def as_sent(run: RunSpec, tensor: TensorSpec) -> tuple[TensorSpec, ...]:
 
 
 def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
-    """Return (B, T), uint8 for bytes: what follows each token."""
+    """Return (B, T), for the next-token targets. They are uint8 for byte-level models."""
     pipeline = pipeline_of(run)
     dtype = getattr(pipeline.model, "TOKENS", "uint8")
     return TensorSpec(dtype, (microbatches * pipeline.sequences, length or pipeline.model.context))

@@ -18,7 +18,7 @@ def placement_of(
     """Return the `stage` and `fits` with which a node joins.
 
     Args:
-      fitting: the stages that it can hold, largest first; empty if unknown.
+      fitting: The stages that it can hold, largest first; empty if unknown.
     """
     pipeline = pipeline_of(run)
     is_limited = 0 < len(fitting) < pipeline.stages

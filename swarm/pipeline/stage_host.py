@@ -54,7 +54,7 @@ from murmura.swarm.pipeline.tally_host import TallyHost, bit_of
 log = logging.getLogger(__name__)
 
 STEP_WAIT_S: Final = 2.0
-"""How long a call for the next step waits for the record that opens it here; it is a round trip away."""
+"""How long a call for the next step waits for the record that opens it, which is one round trip away."""
 
 
 @dataclass(slots=True)
@@ -98,7 +98,7 @@ class StageHost(TallyHost):
         self.loaded = False
         """The state is that of a committed step."""
         self.committed_step = 0
-        """What the state is, or will be once the steps that are queued have been applied."""
+        """The step of the state, once the queued steps are applied."""
         self.counters = counters
         self._server = StageServer(stage, compute)
         self._codec = codec
@@ -125,7 +125,7 @@ class StageHost(TallyHost):
         return sum(self._losses.get(index, 0.0) for index in ids_of(self._ledger().tally.counted))
 
     def open_step(self, step: int) -> None:
-        """The parameters of `step` - 1 are in place: calls for `step` may be computed."""
+        """Accept calls for `step`, now that the parameters of `step` - 1 are in place."""
         self._open_step = step
         self._direct_transfer.clear()
         self.diverged = ""
@@ -134,11 +134,11 @@ class StageHost(TallyHost):
         self._step_opened = trio.Event()
 
     def begin_discard(self) -> None:
-        """Count nothing until `discard` has reset the gradient: what is counted before that would be lost with it."""
+        """Stop counting until `discard` has reset the gradient, since anything counted earlier would be lost."""
         self._discarding += 1
 
     async def discard(self) -> None:
-        """Reset the gradient, behind the work that is queued already."""
+        """Reset the gradient, after the work that is already queued."""
         await self._server.exclusive(self.stage.reset_gradient)
         self._discarding -= 1
 
@@ -227,7 +227,7 @@ class StageHost(TallyHost):
         except (BusyError, ClosedError) as error:
             self._close_attempt(peer, call)
             raise _refusal(error) from error
-        self._require(peer, call)  # again: meanwhile this node may have been moved
+        self._require(peer, call)  # check again: this node may have been moved meanwhile
         if call.kind in ("forward", "evaluate"):
             reply, output = await self._pass_forward(peer, call, inputs)
             return await self._answered(peer, handed, reply, "output", output)
@@ -282,7 +282,7 @@ class StageHost(TallyHost):
         return Answer(encode_for_peers(replace(reply, pushing=pushing)))
 
     async def _wait_for_step(self, step: int) -> None:
-        """Wait for the next step to open; for one further ahead it would take too long to be worth it."""
+        """Wait briefly if `step` is the next to open. Later steps would take too long."""
         with trio.move_on_after(STEP_WAIT_S):
             while step == self._open_step + 1:
                 await self._step_opened.wait()
@@ -299,7 +299,7 @@ class StageHost(TallyHost):
             raise problem
 
     def _why_not(self, call: WorkCall) -> Refusal | None:
-        """Reasons to refuse that need no tensor."""
+        """Return a refusal that does not depend on the call's tensors, or None."""
         member = self._ledger().member
         if member is None or call.stage != member.stage:
             here = "no stage" if member is None else f"stage {member.stage}"
@@ -386,7 +386,7 @@ class StageHost(TallyHost):
             output = await self._server.forward(*inputs, step=version, key=key)
         except (BusyError, ClosedError, NonFiniteError, WrongStepError) as error:
             if isinstance(error, NonFiniteError) and peer in self._ledger().view:
-                self.diverged = str(error)  # non-members can send what they like
+                self.diverged = str(error)  # a non-member's inputs may be arbitrary
             raise _refusal(error) from error
         return WorkReply(index=self._index(), counted=False), output
 
@@ -398,7 +398,7 @@ class StageHost(TallyHost):
         if call.count and self._discarding:
             self._close_attempt(peer, call)
             raise Refusal("busy", "this member is restarting the step", 0.05)
-        # From here to the queue of the compute thread nothing waits, so a reset cannot come between.
+        # Nothing yields between here and the compute queue, so a reset cannot intervene.
         work = tally.begin(call.step, call.microbatch, attempt, count=call.count)
         if isinstance(work, TallyRefusal):
             raise Refusal(work.code, work.reason, work.retry_after_s)
@@ -437,7 +437,7 @@ class StageHost(TallyHost):
             counted_now = counting and tally.finish(call.microbatch, added=added)
             if counted_now and tally is self._ledger().tally:
                 self._note_counted(call.microbatch, loss)
-        # After an expulsion the tally is another one: what the old one counted is void.
+        # An eviction replaces the tally, and voids what the old one counted.
         present = tally is self._ledger().tally
         counted = present and bool(tally.counted >> call.microbatch & 1)
         return WorkReply(index=self._index(), counted=counted, loss=loss), grad_x

@@ -52,10 +52,10 @@ class StageServer:
         self.pace = Pace()
         self._compute = compute
         self._joins = True
-        """Until joined calls have run out of memory."""
+        """Whether calls are batched. It is cleared when a batch runs out of memory."""
 
     async def forward(self, x: Tensor, *, step: int, key: Hashable | None = None) -> Tensor:
-        """See HostedStage.forward. What is kept must come apart again, so it is not joined with others."""
+        """See HostedStage.forward. Cached calls are not batched, because each needs its own graph."""
         call = self._prepare((x,), step)
         compute = self._timed("forward", functools.partial(self.stage.forward, key=key))
         return await self._submit(("forward", key), call, compute, _split_rows)
@@ -73,7 +73,7 @@ class StageServer:
         """See HostedStage.backward.
 
         Args:
-          on_counted: called on trio's thread once this call's gradient is in the sum, before the result of any later
+          on_counted: Called on trio's thread once this call's gradient is in the sum, before the result of any later
             work arrives. Must not raise.
         """
         backward = functools.partial(self.stage.backward, count=count, key=key)
@@ -100,7 +100,7 @@ class StageServer:
     async def evaluate(
         self, x: Tensor, targets: Tensor, *, step: int | None = None
     ) -> tuple[float, ...]:
-        """See HostedStage.evaluate. Without a step: with the parameters as they are when the work begins."""
+        """See HostedStage.evaluate. Without `step`, it uses the parameters in place when the work starts."""
         call = self._prepare((x, targets), step)
         return await self._submit(("evaluate",), call, self.stage.evaluate, _split_values)
 
@@ -157,7 +157,7 @@ class StageServer:
             whole = compute(*(torch.cat(column) for column in columns))
             return [outcome.Value(result) for result in split(whole, calls)]
         except NonFiniteError:
-            pass  # one caller's numbers must not cost the others theirs
+            pass  # one caller's non-finite values must not fail the other calls
         except torch.OutOfMemoryError:
             if self.stage.counted != counted:
                 raise

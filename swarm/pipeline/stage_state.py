@@ -73,7 +73,7 @@ Job: TypeAlias = Callable[[], Awaitable[None]]
 _NORM_SLACK: Final = 1.001
 """Replicas may round the norm of the same gradient differently."""
 _JOBS_MAX: Final = 1024
-"""One per decided record at most, and the ledger does not run that far ahead of a stage that is stuck."""
+"""There is at most one job per decided record, and the ledger does not run this far ahead of a stuck stage."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +107,7 @@ class _Loading:
         self._changed.set()
 
     async def next_effect(self) -> Effect:
-        """Wait until the core wants something."""
+        """Wait for the core's next effect."""
         while not self._wanted:
             self._changed = trio.Event()
             with trio.move_on_at(self.core.wake_at_s) as timer:
@@ -117,12 +117,12 @@ class _Loading:
         return self._wanted.popleft()
 
     def keep(self, record: Record, reduced: ReducedGradient) -> None:
-        """Keep a committed step for later."""
+        """Buffer a committed step until the state is loaded."""
         step = _Step(record, reduced)
         self.feed(StepCommitted(trio.current_time(), step, reduced.mean.nbytes, reduced.on_disk))
 
     def learned(self, record: Record) -> None:
-        """See whether a record says what the state we fetch must be, and who can still give it."""
+        """Tell the core the state's hash, if this record commits it, and which donors remain."""
         now_s, admitted = trio.current_time(), self.admitted
         if record.commits_step and record.step == admitted.record.step + 1:
             self.feed(RootNamed(now_s, record.stages[admitted.stage].state_hash))
@@ -148,7 +148,7 @@ class StateOwner:
 
 
 InitialTensors: TypeAlias = Callable[[Mapping[str, TensorSpec]], Awaitable[Mapping[str, Tensor]]]
-"""Gives the state that a stage begins with, in a run that goes on from a checkpoint."""
+"""Returns a stage's initial state, in a run that starts from a checkpoint."""
 
 
 class StageState:
@@ -169,9 +169,9 @@ class StageState:
     ) -> None:
         self.host: StageHost | None = None
         self.stage: int | None = None
-        """The one the ledger admitted us to; the host of another may still be there for a moment."""
+        """The stage assigned by the ledger. The previous stage's host may briefly remain."""
         self._term = 0
-        """In which the last step was committed."""
+        """The term in which the last step was committed."""
         self.fetched_bytes = 0
         self.fetch_seconds: float | None = None
         self.snapshots = Snapshots(self._part, compute, codec, folder=folder)
@@ -192,25 +192,25 @@ class StageState:
         self._gradient_spec: TensorSpec | None = None
         self._offer: _Offer | None = None
         self.diverged = ""
-        """Why a committed step could not be applied: the state of the step before is kept, and no further one follows."""
+        """Why a committed step could not be applied. The previous step's state is kept, and no further step is applied."""
         self._send_job, self._jobs = trio.open_memory_channel[Job](_JOBS_MAX)
 
     async def run(self) -> None:
-        """Do the jobs, one after the other, until cancelled. What a job raises ends this peer: its state is unknown."""
+        """Run the jobs in order until cancelled. An exception in a job ends this peer, because its state is then unknown."""
         async for job in self._jobs:
             await job()
             del job  # it may hold a gradient
 
-    # --- what the ledger decides ---
+    # --- the ledger's effects ---
 
     async def found(self, stage: int) -> None:
-        """Build the initial state of the first stage of a run that begins."""
+        """Build the initial state of the founder's stage in a new run."""
         self.stage = stage
         await self._build(stage)
         self._serve()
 
     async def resume(self, stage: int, tensors: Mapping[str, Tensor], term: int) -> HeldState:
-        """Build a stage with the state of a checkpoint, before the ledger says that we host it."""
+        """Build a stage from a checkpoint, before the ledger assigns it to this node."""
         hosted = await self._open(stage)
         await self._compute.run_own(
             lambda: hosted.load({**hosted.state(), **tensors})
@@ -222,7 +222,7 @@ class StageState:
         return HeldState(stage, hosted.version, term)
 
     def admitted(self, effect: Admitted) -> None:
-        """Get the state of the stage we were admitted to; `owner.loaded` or `load_failed` says how it ended."""
+        """Start loading the assigned stage's state. `owner.loaded` or `owner.load_failed` reports the outcome."""
         self._give_up_loading()
         free_bytes = 0 if self._folder is None else shutil.disk_usage(self._folder).free
         self._loading = loading = _Loading(effect, steps=self._steps, disk_bytes=free_bytes // 2)
@@ -235,12 +235,12 @@ class StageState:
         self._job(functools.partial(self._load, loading))
 
     def learned(self, record: Record) -> None:
-        """Take note of a decided record."""
+        """Pass a decided record to the download in progress, if any."""
         if self._loading is not None:
             self._loading.learned(record)
 
     def apply(self, record: Record, reduced: ReducedGradient) -> None:
-        """Do the optimizer step of a record, when the state is there."""
+        """Apply a record's optimizer step, or buffer it until the state is loaded."""
         self._term = record.epoch
         if self._loading is not None:
             self._loading.keep(record, reduced)
@@ -250,7 +250,7 @@ class StageState:
         self._job(functools.partial(self._step_and_open, self.host, record, reduced))
 
     def discard(self) -> None:
-        """Accumulate from zero."""
+        """Reset the accumulated gradient."""
         if self.host is not None and self.host.loaded:
             self.host.begin_discard()
             self._job(self.host.discard)
@@ -261,7 +261,7 @@ class StageState:
         self._job(functools.partial(self._take_offer, offer))
 
     def expelled(self) -> HeldState | None:
-        """Stop what is under way; return the committed state that is left."""
+        """Cancel any download and reset the gradient. Return the committed state that remains."""
         self._give_up_loading()
         self._offer = None
         self.discard()
@@ -269,7 +269,7 @@ class StageState:
             return None
         return HeldState(self.host.stage.stage, self.host.committed_step, self._term)
 
-    # --- what the peer asks ---
+    # --- interface to the peer ---
 
     @property
     def complete(self) -> HostedStage | None:
@@ -287,7 +287,7 @@ class StageState:
         return next((part for part in self.parts() if part.name == name), None)
 
     async def built(self) -> StageHost:
-        """Wait for the host of the stage we were admitted to; its gradient is all zeros until the state is there."""
+        """Wait for the host of the assigned stage. Its gradient is zero until the state is loaded."""
         await self._built.wait()
         assert self.host is not None
         return self.host
@@ -308,7 +308,7 @@ class StageState:
         return dataclasses.replace(reduced, mean=mean, on_disk=on_disk)
 
     async def settled(self) -> None:
-        """Return when all is done that was decided until now: committed steps are applied."""
+        """Wait until all queued jobs have run, so that all committed steps are applied."""
         done = trio.Event()
 
         async def reached() -> None:
@@ -318,7 +318,7 @@ class StageState:
         await done.wait()
 
     async def offered_root(self, step: int) -> bytes:
-        """Return the hash of the snapshot that is offered of `step`; empty when none is."""
+        """Return the hash of the offered snapshot of `step`, or b"" if there is none."""
         offer = self._offer
         if offer is None or offer.step != step:
             return b""
@@ -346,7 +346,7 @@ class StageState:
             await self._hooks.stepped(stage_part(host.stage))
 
     async def _step(self, host: StageHost, record: Record, reduced: ReducedGradient) -> bool:
-        """Apply a committed step; False when its numbers have diverged, which ends the run and keeps the state before it."""
+        """Apply a committed step. Return False if training has diverged, which halts the run and keeps the previous state."""
         if self.diverged:
             return False
         scale = clip_scale(
@@ -378,7 +378,7 @@ class StageState:
         return await compute.run_own(open_stage, self._run_spec, stage, compute.device, room_bytes)
 
     async def _build(self, stage: int) -> None:
-        """Make the stage's module, with the run's initial weights."""
+        """Build the stage's module with the run's initial weights."""
         had_stage, self.host = self.host is not None, None
         if isinstance(self._run_spec.model, HuggingFaceSpec):
             if had_stage:  # its modules refer to each other, and two stages may not fit
@@ -406,11 +406,11 @@ class StageState:
             self._loading = None
 
     async def _load(self, loading: _Loading) -> None:
-        """Get the state of the stage we were admitted to, then serve."""
+        """Load the assigned stage's state, and then serve."""
         with loading.scope:
             await trio.lowlevel.checkpoint_if_cancelled()
             if await self._fill(loading) and await self._catch_up(loading):
-                # From the last step applied to here nothing waits, so none can be missed.
+                # Nothing waits between the last applied step and here, so no step can be missed.
                 await trio.lowlevel.checkpoint_if_cancelled()
                 self._loading = None
                 self._serve()
@@ -421,12 +421,12 @@ class StageState:
                 raise LocalProtocolError(
                     "committed steps were missed, and no state is being fetched"
                 )
-            # Still loading, but nothing is kept any more: the leader admits us again, at the present step.
+            # Still loading, but no longer buffering steps. The leader readmits this node at the current step.
             self._hooks.syncing("the state could not be fetched: asking to be readmitted")
             self._owner.load_failed()
 
     async def _fill(self, loading: _Loading) -> bool:
-        """Bring the stage to the step at which we were admitted; False when nobody can give us that."""
+        """Load the stage's state of the admission step. Return False if it is unavailable."""
         admitted = loading.admitted
         host = self.host
         if host is not None and host.loaded:
@@ -443,7 +443,7 @@ class StageState:
         return admitted.synced or await self._from_disk(admitted) or await self._fetch(loading)
 
     async def _from_disk(self, admitted: Admitted) -> bool:
-        """Load the very state from our own disk, if it is there: nobody else may have it any more."""
+        """Load the state from a local checkpoint, if there is one. It may be the last copy."""
         assert self.host is not None
         tensors = await self._hooks.on_disk(admitted.stage, admitted.record)
         if tensors is None:
@@ -453,14 +453,14 @@ class StageState:
         return True
 
     async def _begin_from(self, initial: InitialTensors) -> None:
-        """Put the state of the checkpoint that the run goes on from in the place of the run's own initial one."""
+        """Replace the run's own initial state with that of the checkpoint that it starts from."""
         assert self.host is not None
         hosted = self.host.stage
         tensors = await initial(await self._compute.run_own(stage_specs, hosted))
         await self._compute.run_own(lambda: hosted.load({**hosted.state(), **tensors}))
 
     async def _catch_up(self, loading: _Loading) -> bool:
-        """Apply the steps that were committed meanwhile; False when one is missing."""
+        """Apply the steps that were committed during the download. Return False if one is missing."""
         assert self.host is not None
         while loading.core.kept:
             step = loading.core.kept.popleft()
@@ -478,7 +478,7 @@ class StageState:
         self._hooks.serving(f"hosting stage {self.stage}")
 
     async def _fetch(self, loading: _Loading) -> bool:
-        """Do what the core decides, until the state is loaded; False when it cannot be had."""
+        """Execute the core's effects until the state is loaded. Return False if it is unavailable."""
         assert self.host is not None
         hosted = self.host.stage
         specs = await self._compute.run_own(stage_specs, hosted)
@@ -500,7 +500,7 @@ class StageState:
     async def _fetch_from(
         self, loading: _Loading, donors: Sequence[PeerID], specs: Mapping[str, TensorSpec]
     ) -> FetchedState | None:
-        """Try once, and tell the core how it ended."""
+        """Make one attempt to fetch the state, and report its outcome to the core."""
         stage = loading.admitted.stage
         fetch = Fetch(
             self._caller,

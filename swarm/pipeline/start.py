@@ -14,7 +14,7 @@ from murmura.swarm.state.initial import check_whole
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
-    """Tell whether all stages of a run can be made of these files. Raises StartMisfitError."""
+    """Check that these checkpoints can initialize all stages of a run. Raises StartMisfitError."""
     specs: dict[str, TensorSpec] = {}
     for stage in range(pipeline_of(run).stages):
         specs |= stage_specs(HostedStage(run, stage))

@@ -21,7 +21,9 @@ from murmura.swarm.calls import Answer, Refusal
 
 
 class TallyHost:
-    """Used alone while a member downloads or builds its stage, so that claims need not wait.
+    """Answers `settle` and `claim` calls.
+
+    It is used alone while a member downloads or builds its stage, so that claims need not wait.
 
     Args:
       grants: Verifies the trainers' grants.
@@ -35,7 +37,7 @@ class TallyHost:
         """The trainers that have presented a lease of the current step."""
 
     def answer_question(self, peer: PeerID, call: SettleCall | ClaimCall) -> Answer:
-        """Raises Refusal."""
+        """Answer a `settle` or `claim` call. Raises Refusal."""
         tally = self._tally_of(call.step)
         if isinstance(call, SettleCall):
             self._require_grant(peer, call.grant, call.step, bit_of(call.microbatch))
@@ -62,7 +64,7 @@ class TallyHost:
         return tally
 
     def _require_grant(self, peer: PeerID, grant: Grant | None, step: int, ids: int) -> None:
-        """Raise Refusal unless a leader has leased these microbatches of the present step to this trainer."""
+        """Raise Refusal unless a leader has leased these microbatches of the current step to this trainer."""
         problem = self._why_not_entitled(peer, grant, step, ids)
         if problem is not None:
             raise Refusal(problem.code, problem.reason, problem.retry_after_s)
@@ -79,5 +81,5 @@ class TallyHost:
 
 
 def bit_of(microbatch: int) -> int:
-    """Return the set of one microbatch; one that cannot be is in no lease, and must not make a number of its size."""
+    """Return the set of one microbatch. An out-of-range index is clamped to a bit in no lease, which avoids a huge integer."""
     return 1 << min(microbatch, MICROBATCHES_MAX)

@@ -71,7 +71,7 @@ from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
 log = logging.getLogger(__name__)
 
 _QUESTION_S = 5.0
-"""Settle and claim need no computation; a member that takes longer is asked again."""
+"""The timeout of `settle` and `claim`, which need no computation. A slower member is asked again."""
 _FETCH_SHARE: Final = 0.4
 """The share of a call's timeout for fetches, so that a stage reports a lost neighbour before it times out itself."""
 _FETCH_S_MAX: Final = 3600.0
@@ -138,7 +138,7 @@ class TrainerShell:
         return sum(tensor.data.nbytes for tensor in tensors)
 
     def perform(self, effect: Ask | CancelCall | ReleaseTensors, nursery: trio.Nursery) -> None:
-        """Start, cancel or forget, as the core says."""
+        """Execute one effect: start a call, cancel one, or release tensors."""
         if isinstance(effect, CancelCall):
             scope = self._scopes.pop(effect.call, None)
             if scope is not None:
@@ -166,7 +166,7 @@ class TrainerShell:
         """Make one call and report its outcome, unless it was cancelled."""
         with scope:
             if ask.call not in self._scopes:
-                return  # before it began
+                return  # cancelled before it started
             event = await self._outcome(ask)
             if self._scopes.pop(ask.call, None) is not None:
                 self._feed(event)
@@ -203,7 +203,7 @@ class TrainerShell:
             key = (ask.microbatch, ask.stage) if isinstance(ask, AskStage) else None
             giver = held.get(key) if key is not None else None
             if key is None or not isinstance(giver, PeerID):
-                return CallFailed(now_s, ask.call, "failed", retry_after_s)  # we had sent it
+                return CallFailed(now_s, ask.call, "failed", retry_after_s)  # this trainer sent the tensor itself
             if ask.call in self._scopes:
                 del held[key]
             self._apart[giver] = now_s + _APART_S
@@ -324,7 +324,7 @@ class TrainerShell:
         return not held_out and self._apart.get(ask.peer, -math.inf) < trio.current_time()
 
     def _needed_for(self, ask: AskStage) -> tuple[Held, Held]:
-        """Return the input, and what goes with it: the gradient of the output, the targets, or nothing."""
+        """Return a call's input and its second tensor: the output's gradient, the targets, or nothing."""
         key = (ask.microbatch, ask.stage)
         if ask.stage == 0 and key not in self._inputs:
             self._load(ask)
@@ -360,7 +360,10 @@ class TrainerShell:
         *,
         left: bool,
     ) -> None:
-        """Check that a stage returned what was asked for, unless it was left there. Raises RemoteProtocolError only."""
+        """Check a stage's reply.
+
+        If `left`, the stage kept the result, so no tensors are expected. Raises RemoteProtocolError only.
+        """
         wanted: tuple[TensorSpec, ...] = ()
         if ask.kind == "forward":
             wanted = as_sent(self.run, output_spec(self.run, ask.stage, 1, ask.length))
@@ -377,7 +380,7 @@ class TrainerShell:
         elif ask.kind != "evaluate" and ask.stage > 0:
             self._gradients[ask.microbatch, ask.stage - 1] = made
 
-    # --- questions ---
+    # --- settle and claim ---
 
     async def _ask_settle(self, ask: AskSettle) -> SettleAnswered:
         call = SettleCall(

@@ -17,7 +17,7 @@ from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_seal
 log = logging.getLogger(__name__)
 
 VOTE: Final = "vote.msgpack"
-"""In the run's folder."""
+"""The file's name in the run's directory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,12 +25,12 @@ class Kept:
     """The contents of the file."""
 
     incarnation: Natural | None = None
-    """As whom this node takes part while it waits. None once it has begun or joined: the next life is somebody else."""
+    """This node's incarnation while it waits. None once it has resumed or joined, so that a restart gets a new one."""
     vote: Vote | None = None
 
 
 def read_vote(path: Path, run: RunID) -> Kept:
-    """Return what is kept; nothing when there is no file. Raises FileRefusedError: that is not the same as no vote."""
+    """Return the file's contents, or empty ones if there is no file. Raises FileRefusedError, which does not mean "no vote"."""
     body = read_sealed(path, run)
     if body is None:
         return Kept()
@@ -41,7 +41,7 @@ def read_vote(path: Path, run: RunID) -> Kept:
 
 
 def write_vote(path: Path, run: RunID, kept: Kept) -> bool:
-    """Have this on disk when it returns True; says why it is not. In a thread."""
+    """Persist the contents and return True, or log the error and return False. Call it in a thread."""
     try:
         write_sealed(path, run, encode(kept))
     except OSError as error:
@@ -51,7 +51,7 @@ def write_vote(path: Path, run: RunID, kept: Kept) -> bool:
 
 
 def sync_file(path: Path) -> None:
-    """Have on disk what was appended to a file; best effort. In a thread."""
+    """Flush a file to disk, on a best-effort basis. Call it in a thread."""
     with suppress(OSError):
         descriptor = os.open(path, os.O_RDONLY)
         try:
