@@ -311,7 +311,7 @@ class Leader:
     def _assign(self, now_s: float, trainer: PeerID, wanted: WorkWanted) -> list[Effect]:
         self._trainers.heard(now_s, trainer)
         if wanted.step != self.leases.step:
-            self.leases.renew(now_s, trainer, 0, 0)  # register a lagging trainer, so that it is sent records
+            self.leases.renew(now_s, trainer, 0, 0)  # so that a lagging trainer gets records
             return [Send(trainer, Heartbeat(self._record.index, self._digest, self.ballot))]
         known = self.settings.microbatches + self.settings.evaluation_microbatches
         holding = unpack_ids(wanted.holding) & ((1 << known) - 1)

@@ -96,9 +96,7 @@ class Sources:
             return []
         others = [m.peer for m in view.members if m.peer not in (self.me, claimant)]
         if claimant in self.contacts and self._hears_nobody(now_s, view):
-            self._claim(
-                now_s, claimant
-            )  # no member responds, so the non-member may be right
+            self._claim(now_s, claimant)  # no member responds, so the non-member may be right
         return self._rng.sample(others, min(3, len(others)))
 
     def _claim(self, now_s: float, peer: PeerID) -> None:

@@ -55,7 +55,7 @@ class Doubts:
     async def _ask(self, peer: PeerID, may_be_slow: bool) -> None:
         await trio.sleep(_PROBE_AFTER_S)
         try:
-            with suppress(CallError, StreamClosedError, RemoteProtocolError):  # an error is a reply too
+            with suppress(CallError, StreamClosedError, RemoteProtocolError):  # also a reply
                 await self._caller.call(peer, LEDGER_SERVICE, None, deadline_s=_PROBE_S)
         except (PeerUnreachableError, CallTimeoutError) as error:
             is_slow = may_be_slow and isinstance(error, CallTimeoutError)

@@ -146,7 +146,7 @@ class PipelineMode:
             self._run, node_options.stage, context.fitting_stages, context.rng
         )
         options = PeerOptions(
-            founder=founder and not self._begun,  # a restarted service joins the run that it created
+            founder=founder and not self._begun,  # a restarted service rejoins its own run
             observer=not node_options.host,
             restart=restart,
             stage=stage,

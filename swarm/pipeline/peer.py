@@ -158,7 +158,8 @@ class PipelinePeer:
       in_flight: The number of concurrent microbatches of this node's trainer.
       initial: The initial state of a run that starts from another run's checkpoint.
       given_up: The history that this node has abandoned in order to join another.
-      fits, folder: See `PeerOptions`.
+      fits: See `PeerOptions`.
+      folder: See `PeerOptions`.
       sign: Signs the leases that this node assigns as the leader.
     """
 
@@ -654,7 +655,7 @@ class PipelinePeer:
         self._farewell.learned(record, before)
         self._last = record
         self._note_move()
-        if self.ledger.member is not None:  # the record names this incarnation, not the previous one
+        if self.ledger.member is not None:  # the record names the current incarnation
             self._given_up = None
             if self.restarting is not None:
                 self.restarting.in_run()
@@ -704,9 +705,7 @@ class PipelinePeer:
         self.hooks.syncing(f"joining again: {effect.reason}")
         now_s = trio.current_time()
         self.feed(ContactsFound(now_s, self._contacts))
-        if (
-            self.draining
-        ):  # others may need this state, so rejoin with it and then leave again
+        if self.draining:  # others may need this state, so rejoin with it and then leave again
             self.feed(DrainWanted(now_s))
         if self._stopping:
             self.feed(StopWanted(now_s))

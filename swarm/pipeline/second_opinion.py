@@ -172,7 +172,7 @@ class SpotChecker:
         ask = answered.ask
         others = [m.peer for m in self._view().replicas(ask.stage) if m.peer != ask.peer]
         self._rng.shuffle(others)
-        others.sort(key=lambda peer: peer != self._me)  # this node's own result is trusted, so it comes first
+        others.sort(key=lambda peer: peer != self._me)  # this node is trusted, so it comes first
         if not others:
             return []
         answers = {ask.peer: await self._tensor(answered, answered.made)}

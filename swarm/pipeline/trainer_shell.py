@@ -203,7 +203,7 @@ class TrainerShell:
             key = (ask.microbatch, ask.stage) if isinstance(ask, AskStage) else None
             giver = held.get(key) if key is not None else None
             if key is None or not isinstance(giver, PeerID):
-                return CallFailed(now_s, ask.call, "failed", retry_after_s)  # this trainer sent the tensor itself
+                return CallFailed(now_s, ask.call, "failed", retry_after_s)  # it was sent from here
             if ask.call in self._scopes:
                 del held[key]
             self._apart[giver] = now_s + _APART_S
