@@ -502,7 +502,9 @@ class MoeMode:
         if self._initial is not None and self._initial.problem:
             return f"the run's initial checkpoint: {self._initial.problem}"
         total = sum(map(len, self._grids))
-        missing = f"{total - self._alive(self._peer)} of {total} experts that have no host"
+        if (alive := self._alive(self._peer)) == total:
+            return "the trainer to start"
+        missing = f"{total - alive} of {total} experts that have no host"
         if self._returning_s > 0:
             return f"{missing}; other nodes adopt the missing experts in {self._returning_s:.0f} s"
         return missing

@@ -230,7 +230,8 @@ def _literal(choices: tuple[Any, ...]) -> Decoder:
             if type(data) is type(choice) and data == choice:
                 return choice
         wanted = " or ".join(repr(choice) for choice in choices)
-        raise SchemaError(path, f"must be {wanted}, not {_name(data)}")
+        has_type = any(type(data) is type(choice) for choice in choices)
+        raise SchemaError(path, f"must be {wanted}" + ("" if has_type else f", not {_name(data)}"))
 
     return decode_literal
 

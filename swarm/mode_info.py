@@ -153,7 +153,7 @@ class ModeInfo:
     metrics: tuple[Metric, ...] = ()
     """Figures of its section that are worth a curve, besides those that all modes have."""
     check_wishes: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None
-    """Raises ValueError, with a sentence, when the run cannot grant them."""
+    """Raises ValueError if the run does not allow the options, and DataError if it needs a missing plug-in."""
     check_data: Callable[[RunSpec, str], str] = lambda run, path: "nothing to read"
     """Reads the run's data, from `path` if given, and says what was found. Raises swarm.data.errors.DataError."""
     forecast: Callable[[RunSpec], tuple[Forecast, ...]] = lambda run: ()

@@ -72,7 +72,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         yield f"warning    {NO_WAY_IN}"
     if network.get("sent_bytes"):
         sent, received = (network[way] / 1e6 for way in ("sent_bytes", "received_bytes"))
-        yield f"traffic    {sent:,.0f} MB sent and {received:,.0f} MB received since startup"
+        digits = 2 if min(sent, received) < 10 else 0
+        yield f"traffic    {sent:,.{digits}f} MB sent and {received:,.{digits}f} MB received since startup"
     yield f"run        {run['name'] or '(not fetched yet)'} {run['run_id'][:8]} {run['mode'] or ''}".rstrip()
     yield f"state      {_state(report)} for {duration(life['since_seconds'])}: {life['reason']}"
     for reason in report["unhealthy_reasons"]:

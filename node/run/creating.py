@@ -19,7 +19,7 @@ from murmura.node.run.fitting import Fitter, Setup
 from murmura.node.run.forecast import Machine, usable_machine
 from murmura.node.run.length import Length
 from murmura.node.run.new import CONTEXT, MUON_PASSES, PASSES, new_run
-from murmura.node.run.new_method import method_key
+from murmura.node.run.new_method import with_method
 from murmura.node.run.new_own import OwnData
 from murmura.node.run.new_tuned import TUNING_PASSES, new_tuned_run
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
@@ -108,8 +108,8 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     run = run_from_plain(tomllib.loads(text), source="the new run")
     if choices.upload:
         tokens = found.data.training_tokens / found.data.training_sequences
-        text += method_key(
-            run, choices.upload, cores=cores_available(), sample_tokens=tokens, say=say
+        text = with_method(
+            text, run, choices.upload, cores=cores_available(), sample_tokens=tokens, say=say
         )
     if len(run.canonical_bytes()) > RUN_BYTES_MAX:
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")

@@ -222,7 +222,7 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
 
 
 def check_wishes(spec: RunSpec, node_options: NodeOptions) -> None:
-    """Refuse wishes that the run cannot grant, e.g. `--stage` of a stage that it does not have. Raises ConfigError."""
+    """Raise ConfigError if this node cannot take part as asked, e.g. with an unknown `--stage`."""
     if not (node_options.host or node_options.train):
         return  # a helper takes no part in the mode
     info = info_of(spec.mode)
@@ -234,6 +234,8 @@ def check_wishes(spec: RunSpec, node_options: NodeOptions) -> None:
         info.check_wishes(spec, node_options)
     except ValueError as error:
         raise ConfigError(str(error), "omit the flag to let the node choose") from error
+    except DataError as error:
+        raise ConfigError(str(error)) from error
 
 
 def check_data(spec: RunSpec, path: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -16,7 +17,8 @@ from murmura.swarm.whole_model.forecast import trained_numbers
 _NODES: Final = 4
 
 
-def method_key(
+def with_method(
+    text: str,
     run: RunSpec,
     upload_bytes_s: float,
     *,
@@ -24,20 +26,29 @@ def method_key(
     sample_tokens: float,
     say: Callable[[str], None],
 ) -> str:
-    """Return the line for the `[collective]` table; empty for the default method."""
-    best_method = info_of(run.mode).best_method
-    assert best_method is not None
+    """Return the text of the run's file with the method that suits the link."""
+    info = info_of(run.mode)
+    assert info.best_method is not None
+    assert info.scaling is not None
     assert isinstance(run.model, footprint.Transformer)
     parameters = footprint.parameters_of(run.model, footprint.whole(run.model))
     flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))
     machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
-    method, forecast = best_method(run, _NODES, machine)
+    method, forecast = info.best_method(run, _NODES, machine)
     if forecast.active_nodes == 1:
-        say("Warning: on this link, one machine finishes so short a run sooner than several")
-    else:
         say(
-            f"Method: {method}; {_NODES} CPUs like this one would average about every"
-            f" {duration(max(1.0, forecast.round_seconds))} (`murmura plan` measures it)"
+            f"Method: {method}. Warning: averaging would take longer than it saves in so short a"
+            " run, so one machine finishes it sooner than several"
         )
-    comment = f"# for {upload_bytes_s * 8 / 1e6:g} Mbit/s of upload; replaces the codec"
-    return "" if method == "diloco" else f'method = "{method}"       {comment}\n'
+    else:
+        default = info.scaling(run, _NODES, machine).speedup
+        why = "compression would not help" if method == "diloco" else f"{default:.1f}x with diloco"
+        say(
+            f"Method: {method}; {_NODES} CPUs like this one would be {forecast.speedup:.1f}x as fast as"
+            f" one ({why}), and average about every {duration(max(1.0, forecast.round_seconds))}"
+            " (`murmura plan` measures it)"
+        )
+    if method == "diloco":
+        return text
+    line = f'method = "{method}"       # for {upload_bytes_s * 8 / 1e6:g} Mbit/s of upload'
+    return re.sub(r"(?m)^codec = .*$", line, text)

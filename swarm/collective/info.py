@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.load import best_method, load, scaling
-from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo
+from murmura.swarm.collective.methods import check_installed
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import check_data, check_wishes
@@ -17,6 +19,11 @@ OUTER: Final = "outer"
 """The checkpoint part with the whole outer state. Members fetch its fragments, `outer/0` and so on."""
 OWN: Final = "own"
 """The checkpoint part with the local model. It is never sent."""
+
+
+def _check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
+    check_wishes(run, node_options)
+    check_installed(run.settings(CollectiveSpec).method)
 
 
 INFO: Final = ModeInfo(
@@ -49,7 +56,7 @@ INFO: Final = ModeInfo(
             unit=Unit.SECONDS,
         ),
     ),
-    check_wishes=check_wishes,
+    check_wishes=_check_wishes,
     check_data=check_data,
     forecast=forecast,
     load=load,

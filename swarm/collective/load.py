@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Final
 
@@ -75,9 +76,16 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
 
 
 def best_method(run: RunSpec, nodes: int, machine: Machine) -> tuple[str, Scaling]:
-    """Return the built-in outer method that reaches a given loss soonest, and its forecast."""
+    """Return the built-in outer method that reaches a given loss soonest, and its forecast.
+
+    If the link is too slow to share the run with any method, return the one that sends least.
+    """
     forecasts = {
         method: scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
         for method in _EFFICIENCY
     }
-    return max(forecasts.items(), key=lambda item: item[1].speedup)
+    method = max(forecasts, key=lambda method: forecasts[method].speedup)
+    unlimited = scaling(run, nodes, replace(machine, upload_bytes_s=math.inf))
+    if forecasts[method].active_nodes == 1 < unlimited.active_nodes:
+        method = "lion"
+    return method, forecasts[method]

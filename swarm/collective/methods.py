@@ -1,25 +1,27 @@
 """Outer methods by name: built in, registered by a script, or installed as an entry point.
 
-A run only names its method. No code comes from the network.
+A run only names its method. No code comes from the network. Torch is imported only with a method.
 """
 
 from __future__ import annotations
 
 from importlib.metadata import entry_points
-from typing import Final
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, Final, cast
 
-from murmura.swarm.collective.lion import DistributedLion
-from murmura.swarm.collective.method import OuterMethod
-from murmura.swarm.collective.one_byte import OneByte
-from murmura.swarm.collective.outer import Outer
 from murmura.swarm.data.errors import DataError
 
+if TYPE_CHECKING:
+    from murmura.swarm.collective.method import OuterMethod
+
 ENTRY_POINT_GROUP: Final = "murmura.methods"
-_METHODS: Final[dict[str, type[OuterMethod]]] = {
-    "diloco": Outer,
-    "lion": DistributedLion,
-    "one_byte": OneByte,
+_BUILT_IN: Final = {
+    "diloco": "murmura.swarm.collective.outer:Outer",
+    "lion": "murmura.swarm.collective.lion:DistributedLion",
+    "one_byte": "murmura.swarm.collective.one_byte:OneByte",
 }
+_METHODS: Final[dict[str, type[OuterMethod]]] = {}
+"""Those that were registered in this process."""
 
 
 def register_method(name: str, method: type[OuterMethod]) -> None:
@@ -32,22 +34,36 @@ def register_method(name: str, method: type[OuterMethod]) -> None:
     Raises:
       ValueError: Another method has this name.
     """
+    from murmura.swarm.collective.method import OuterMethod
+
     if not issubclass(method, OuterMethod):
         raise TypeError(f"{method!r} is not a subclass of murmura.OuterMethod")
-    if _METHODS.setdefault(name, method) is not method:
+    if name in _BUILT_IN or _METHODS.setdefault(name, method) is not method:
         raise ValueError(f"an outer method named {name!r} exists already")
+
+
+def check_installed(name: str) -> None:
+    """Raise DataError unless a method has this name. Does not load it."""
+    if name in _BUILT_IN or name in _METHODS:
+        return
+    known = {*_BUILT_IN, *_METHODS, *entry_points(group=ENTRY_POINT_GROUP).names}
+    if name not in known:
+        raise DataError(
+            f"collective.method {name!r} is not installed here; available: {', '.join(sorted(known))}."
+            " Correct the name, or install the plug-in with pip (see `murmura help methods`)"
+        )
 
 
 def method_named(name: str) -> type[OuterMethod]:
     """Raises DataError."""
-    if name in _METHODS:
-        return _METHODS[name]
-    installed = entry_points(group=ENTRY_POINT_GROUP)
-    if name not in installed.names:
-        known = ", ".join(sorted({*_METHODS, *installed.names}))
-        raise DataError(f"collective.method {name!r} is not installed here; available: {known}")
-    try:
-        register_method(name, installed[name].load())
-    except Exception as error:
-        raise DataError(f"the installed outer method {name!r} cannot be loaded: {error}") from error
+    check_installed(name)
+    if name in _BUILT_IN:
+        return cast("type[OuterMethod]", resolve_name(_BUILT_IN[name]))
+    if name not in _METHODS:
+        try:
+            register_method(name, entry_points(group=ENTRY_POINT_GROUP)[name].load())
+        except Exception as error:
+            raise DataError(
+                f"the installed outer method {name!r} cannot be loaded: {error}"
+            ) from error
     return _METHODS[name]

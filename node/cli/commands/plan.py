@@ -18,12 +18,12 @@ from murmura.protocols.shown import duration, shown
 if TYPE_CHECKING:
     from murmura.node.run.planning import Planned
 
-_MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])bit(?:/s)?)?", re.IGNORECASE)
+_MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])(?:bit(?:/s)?|(?-i:bps)))?", re.IGNORECASE)
 _SIZES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
 
 
 class Bandwidth(click.ParamType[float]):
-    """`20`, `20Mbit` or `1 Gbit/s`: bytes a second."""
+    """Converts `20`, `20Mbit`, `20Mbps` or `1 Gbit/s` to bytes per second."""
 
     name = "mbit/s"
 
@@ -116,7 +116,7 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
             f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x"
             f"{duration(row.seconds):>16}{memory:>11}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
-    yield from planned.impossible
+    yield from (f"not applicable to this run: {reason}" for reason in planned.impossible)
     if planned.scaling:
         yield from _scaling_lines(planned)
         return
@@ -135,7 +135,7 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
 
 def _scaling_lines(planned: Planned) -> Iterator[str]:
     yield ""
-    yield "This run shares its work. More machines end at a higher loss; speedup is the gain at equal loss:"
+    yield "This run shares its work. Times are for equal tokens, where more machines end at a higher loss; speedup is at equal loss:"
     yield f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}{'local batch':>13}"
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes

@@ -2,18 +2,26 @@ import pytest
 
 from benchmarks.scaling.runs import new_file, parsed
 from murmura.node.errors import ConfigError
+from murmura.node.run.file import check_wishes
 from murmura.node.run.new_own import OwnData
 from murmura.swarm.collective.load import round_bytes
 from murmura.swarm.collective.methods import method_named
+from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.whole_model.forecast import trained_numbers
 from tests.attacks.small_run import small_run, write_text
 
 
-@pytest.mark.parametrize(("mbit", "method"), [(1000, "diloco"), (0.2, "lion")])
+@pytest.mark.parametrize(("mbit", "method"), [(1000, "diloco"), (0.2, "lion"), (0.001, "lion")])
 def test_only_a_slow_link_changes_the_method(tmp_path, monkeypatch, mbit, method):
     monkeypatch.setattr("murmura.node.run.creating.cores_available", lambda: 4)
     text = new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000, upload=mbit * 1e6 / 8)
     assert parsed(text).table.method == method
+    assert ("codec =" in text) == (method == "diloco")
+
+
+def test_a_method_that_is_not_installed_is_refused_before_the_node_trains(tmp_path):
+    with pytest.raises(ConfigError, match=r"'loin' is not installed here.*lion.*help methods"):
+        check_wishes(small_run(tmp_path, method="loin"), NodeOptions())
 
 
 def test_a_bandwidth_that_would_have_no_effect_is_refused(tmp_path):

@@ -98,7 +98,7 @@ def test_a_mode_that_cannot_train_it_says_why() -> None:
 
 @pytest.mark.parametrize(
     ("text", "bytes_s"),
-    [("20", 2.5e6), ("20Mbit", 2.5e6), ("20 mbit/s", 2.5e6), ("1Gbit", 1.25e8), ("0.5 Mbit", 62_500)],
+    [("20", 2.5e6), ("20Mbit", 2.5e6), ("20 mbit/s", 2.5e6), ("20Mbps", 2.5e6), ("1Gbit", 1.25e8), ("0.5 Mbit", 62_500)],
 )  # fmt: skip
 def test_a_line_as_people_write_it(text: str, bytes_s: float) -> None:
     assert Bandwidth().convert(text, None, None) == bytes_s
