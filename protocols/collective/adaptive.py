@@ -279,9 +279,8 @@ class AdaptiveCollective(Collective):
 
     def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
         if self.ready and len(status.fragments) == 1 and self._ignores(status):
-            if status.step and self._is_alongside(
-                status
-            ):  # or one Byzantine peer would outvote them
+            # Peers in step with us must count, or one Byzantine peer would outvote them.
+            if status.step and self._is_alongside(status):
                 self.progress.alongside.add(peer)
             status = PeerStatus(0, ())
         return super()._status_answered(peer, status)
