@@ -138,9 +138,9 @@ class Holder:
         """Return the weight in the mean of an outer gradient of `steps` local steps."""
         return steps * (self.quota.weight if self.quota else 1.0)
 
-    def used(self, members: Sequence[PeerID], stated: Sequence[float]) -> list[float]:
+    def used(self, members: Sequence[PeerID], said: Sequence[float]) -> list[float]:
         """Return the effective weights of the members' outer gradients, given the stated ones."""
-        return list(stated)
+        return list(said)
 
     def outer_gradient(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""

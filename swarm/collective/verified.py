@@ -107,9 +107,9 @@ class VerifiedHolder(Holder):
         """Return the lineage hash that our outer gradient starts from, and its local steps."""
         return self.histories[0].lines[0], self._own.steps
 
-    def used(self, members: Sequence[PeerID], stated: Sequence[float]) -> list[float]:
+    def used(self, members: Sequence[PeerID], said: Sequence[float]) -> list[float]:
         """Return the members' effective weights, given the stated ones."""
-        return self.worked.weights([member_name(peer) for peer in members], stated)
+        return self.worked.weights([member_name(peer) for peer in members], said)
 
     def note(self) -> dict[str, Any]:
         return super().note() | {WORKED: self.worked.to_bytes()}

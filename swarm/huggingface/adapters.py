@@ -24,7 +24,7 @@ from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import untie
 from murmura.swarm.huggingface.folder import read_json
-from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
+from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.models.initial import fill_uniform
 from murmura.swarm.state.files import replacing, write_all
@@ -149,15 +149,23 @@ class Merger:
 
 
 @offline()
-def save_adapters(path: Path, base: str, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> None:
+def save_adapters(
+    path: Path,
+    source: Path,
+    lora: LoraSpec,
+    adapters: Mapping[str, Tensor],
+    *,
+    hub_name: str | None = None,
+) -> None:
     """Write the two files that `PeftModel.from_pretrained` reads. Raises OSError.
 
     Args:
-      base: the base model's Hub name or absolute path.
+      source: the base model's directory.
       adapters: under the names that a network has for them.
+      hub_name: the base model's name, if `source` is not in the Hub cache.
     """
     config = _config(lora).to_dict() | {
-        "base_model_name_or_path": base,
+        "base_model_name_or_path": hub_name or name_of(source) or str(source.resolve()),
         "inference_mode": True,
         "target_modules": list(lora.targets),
     }

@@ -103,7 +103,7 @@ def save_folder(
         named = {name.removeprefix(PREFIX): converted(t, dtype) for name, t in parameters.items()}
         path.mkdir(parents=True, exist_ok=True)
         _write_json(path / ABOUT, told)
-        save_adapters(path, base_name_of(model) or str(source.resolve()), model.lora, named)
+        save_adapters(path, source, model.lora, named, hub_name=base_name_of(model))
     else:
         write_shards(path, trained, dtype)
         _write_json(path / ABOUT, told)
