@@ -18,6 +18,8 @@ from murmura.protocols.schema import Natural, Range, SchemaError, decode
 T = TypeVar("T")
 
 STAGE_SERVICE: Final = "stage"
+PUSH_SERVICE: Final = "stage-push"
+"""Carries pushes, and fetches that wait for one, so that neither can reach an earlier release."""
 StageIndex = Annotated[int, Range(0, 1023)]
 Made: TypeAlias = Literal["output", "gradient"]
 """A stage's results: activations for the next stage, and its input's gradient for the previous one."""

@@ -20,6 +20,7 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import (
+    PUSH_SERVICE,
     STAGE_SERVICE,
     DirectCall,
     FetchCall,
@@ -162,7 +163,7 @@ class DirectTransfer:
     async def _send(self, push: _Push, call: PushCall, encoded: EncodedTensor) -> None:
         try:
             await self._caller.call(
-                push.target, STAGE_SERVICE, encode_for_peers(call), encoded, deadline_s=self._push_s
+                push.target, PUSH_SERVICE, encode_for_peers(call), encoded, deadline_s=self._push_s
             )
             push.delivered = True
         except CALL_FAILURES as error:
@@ -251,9 +252,10 @@ class DirectTransfer:
             trainer=trainer, step=work.step, microbatch=work.microbatch, made=made,
             unless_pushed=pushed,
         )  # fmt: skip
+        service = PUSH_SERVICE if pushed else STAGE_SERVICE
         try:
             answer = await self._caller.call(
-                source, STAGE_SERVICE, encode_for_peers(wanted), deadline_s=call.patience_s
+                source, service, encode_for_peers(wanted), deadline_s=call.patience_s
             )
         except CALL_FAILURES as error:
             log.info("tensor not fetched: made=%s peer=%s reason=%s", made, source, error)

@@ -428,6 +428,10 @@ class PipelinePeer:
         incoming.timeout.deadline += self.settings.work_s_max
         return await self.host.answer(incoming)
 
+    async def answer_push(self, incoming: Incoming) -> Answer:
+        """Answer one call of the `stage-push` service. An empty call is a trainer's probe."""
+        return Answer() if incoming.message is None else await self.answer_stage(incoming)
+
     async def answer_state(self, incoming: Incoming) -> Answer:
         """Answer one call of the `state` service: for the hosted stage, an export, the best model or the initial checkpoint."""
         if self.initial is not None and self.initial.is_asked(incoming.message):

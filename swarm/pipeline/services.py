@@ -14,7 +14,7 @@ import trio
 
 from murmura.protocols.frames import DTYPE_BYTES, Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import STAGE_SERVICE
+from murmura.protocols.pipeline.calls import PUSH_SERVICE, STAGE_SERVICE
 from murmura.protocols.pipeline.messages import LEDGER_SERVICE
 from murmura.protocols.pipeline.progress import PROGRESS_SERVICE
 from murmura.protocols.pipeline.settings import pipeline_of
@@ -130,6 +130,7 @@ def wire_of(peer: PipelinePeer) -> Mapping[str, Endpoint]:
         LEDGER_SERVICE: Endpoint(peer.answer_ledger, of_ledger, ended=peer.hung_up),
         RESTART_SERVICE: Endpoint(peer.answer_restart, of_ledger),
         STAGE_SERVICE: Endpoint(peer.answer_stage, lambda sender: work),
+        PUSH_SERVICE: Endpoint(peer.answer_push, lambda sender: work),
         REDUCE_SERVICE: Endpoint(peer.reduction.answer, short),
         CHUNK_SERVICE: Endpoint(peer.reduction.answer_chunk, short),
         PROGRESS_SERVICE: Endpoint(peer.progress.answer, short),

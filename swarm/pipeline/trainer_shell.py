@@ -65,6 +65,7 @@ from murmura.swarm.calls import (
 from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.direct_transfer import EncodedTensor
 from murmura.swarm.pipeline.progress import while_progressing
+from murmura.swarm.pipeline.push_support import PushSupport
 from murmura.swarm.pipeline.second_opinion import Answered, SpotChecker
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
 
@@ -120,7 +121,8 @@ class TrainerShell:
         self._inputs: dict[tuple[int, int], Held] = {}
         self._gradients: dict[tuple[int, int], Held] = {}
         self._targets: dict[int, WireTensor] = {}
-        self._pushed: dict[int, tuple[PeerID | None, Attempt]] = {}
+        self._push_support = PushSupport(me, caller)
+        self._pushed: dict[int, tuple[PeerID, Attempt]] = {}
         """By microbatch: the member to which its latest result is being pushed, and the attempt that may use it."""
         self._apart: dict[PeerID, float] = {}
         """The members whose tensors pass through this trainer, and until when."""
@@ -149,6 +151,8 @@ class TrainerShell:
             scope = trio.CancelScope()
             self._scopes[effect.call] = scope
             nursery.start_soon(self._ask, effect, scope)
+            if self._is_direct:
+                self._push_support.probe(effect.peer, nursery)
 
     def _release(self, microbatch: int | None) -> None:
         if microbatch is None:
@@ -198,6 +202,8 @@ class TrainerShell:
     def _refused(self, ask: Ask, code: ErrorCode, retry_after_s: float | None) -> CallFailed:
         self.diverged = self.diverged or code == "diverged"
         now_s = trio.current_time()
+        if code == "bad-request":
+            self._push_support.forget(ask.peer)
         if code in ("input-gone", "gradient-gone"):
             held = self._inputs if code == "input-gone" else self._gradients
             key = (ask.microbatch, ask.stage) if isinstance(ask, AskStage) else None
@@ -250,15 +256,17 @@ class TrainerShell:
         needed = self._needed_for(ask)
         call = _work_call(ask, ask.grant if lends else None, self._length(ask))
         message: WorkCall | DirectCall = call
-        leaves = False
+        leaves, push_to = False, None
         if self._is_direct:
             input_at, gradient_at = (held if isinstance(held, PeerID) else None for held in needed)
             leaves = self._may_leave(ask)
+            if leaves and ask.peer in self._push_support and ask.next_peer in self._push_support:
+                push_to = ask.next_peer
             patience_s = _FETCH_SHARE * ask.deadline_s + self._transfer_s(ask.deadline_s)
             message = DirectCall(
                 work=call, leaves=leaves, input_at=input_at, gradient_at=gradient_at,
                 patience_s=min(patience_s, _FETCH_S_MAX),
-                push_to=ask.next_peer if leaves else None,
+                push_to=push_to,
                 pushed=self._pushed.pop(ask.microbatch, None) == (ask.peer, ask.attempt),
             )  # fmt: skip
         sent = [tensor for held in needed if isinstance(held, tuple) for tensor in held]
@@ -271,9 +279,9 @@ class TrainerShell:
             self._check_untrusted(call, reply, answer.tensors, left=left)
         if ask.call in self._scopes:
             self._keep(ask, ask.peer if left else tuple(answer.tensors))
-            if left and reply.pushing:
+            if left and reply.pushing and push_to is not None:
                 following = Attempt(ask.attempt.generation, ask.attempt.number + 1)
-                self._pushed[ask.microbatch] = ask.next_peer, following
+                self._pushed[ask.microbatch] = push_to, following
             if self.spot_checker is not None and not left and not any(map(_is_elsewhere, needed)):
                 self.spot_checker.note(
                     Answered(ask, tuple(sent), tuple(answer.tensors), call.length)
