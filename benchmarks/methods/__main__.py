@@ -30,7 +30,7 @@ def main() -> int:
         "comparison": lambda: _compare(options),
         "one_byte": lambda: one_byte.figures(options.data, options.steps),
         "fine_tuning": lambda: _fine_tune(options),
-        "crowd": lambda: crowd.figures(options.data, options.peers),
+        "crowd": lambda: crowd.figures(options.data, options.peers, options.group_max),
     }
     report: dict[str, Any] = {}
     holds: dict[str, bool] = {}
@@ -60,6 +60,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--tokens", type=int, default=500_000, help="of the comparison's runs")
     parser.add_argument("--steps", type=int, default=3200, help="of the run with Just One Byte")
     parser.add_argument("--peers", type=int, default=256, help="of the crowd")
+    parser.add_argument("--group-max", type=int, default=8, help="of the crowd")
     options = parser.parse_args()
     if not options.data.exists():
         parser.error("pass a text of at least 1 MB with --data")

@@ -16,19 +16,18 @@ from benchmarks.virtual.swarm import Machine, Node, Swarm, simulate
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.run import RunSpec
 
-_SEATS: Final = 8
 _STEPS: Final = 160
 _KILLS: Final = 4
 _TINY: Final = {"layers": 1, "width": 32, "heads": 2, "evaluation_samples": 64}
 _MACHINE: Final = Machine(cost=Cost(sample_s=1.0))
 
 
-def figures(data: Path, peers: int) -> tuple[dict[str, Any], dict[str, bool]]:
-    """Compare the run with one that has an eighth of the peers. Return figures and bounds."""
+def figures(data: Path, peers: int, seats: int) -> tuple[dict[str, Any], dict[str, bool]]:
+    """Compare the run with one that has an eighth of the peers, or two groups. Return figures and bounds."""
     gc.set_threshold(100_000)  # with the default, collections take half of the time
     run = parsed(new_file(data, _TINY, context=32, tokens=_STEPS * 8 * 32))
-    run = replace(run, table=replace(run.table, group_max=_SEATS))
-    few, many = (under_churn(run, count, _KILLS) for count in (max(2 * _SEATS, peers // 8), peers))
+    run = replace(run, table=replace(run.table, group_max=seats))
+    few, many = (under_churn(run, count, _KILLS) for count in (max(2 * seats, peers // 8), peers))
     ratio = round(many["member_bytes_per_round"] / few["member_bytes_per_round"], 2)
     return {"crowd": [few, many], "crowd_traffic_ratio": ratio}, {
         "crowd_final_models": few["final_models"] == many["final_models"] == 1,

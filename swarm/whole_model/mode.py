@@ -191,7 +191,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._kept = True
             try:
                 await nursery.start(self._peer.run)
-                self._context.life.has_state(self.name, "holds a full copy of the model")
+                self._context.life.has_state(self.name, "has loaded the model")
                 self._tell_contacts()
                 task_status.started()
                 while not self._step:  # the first one waits for members
