@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import pkgutil
 import subprocess
 import sys
 from typing import Final
@@ -82,3 +83,20 @@ def test_an_earlier_name_is_found_before_anything_else_is_loaded() -> None:
 def test_what_never_was_is_not_found() -> None:
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module("protocols.ledger.nothing")
+
+
+@pytest.mark.parametrize(
+    ("owner", "earlier", "present"),
+    [
+        ("protocols.pipeline.announcements", "Gossip", "Announcer"),
+        ("protocols.pipeline.calls", "HandedCall", "DirectCall"),
+        ("protocols.pipeline.leases:Leases", "deal", "assign"),
+        ("protocols.pipeline.view:View", "newcomers", "joiners"),
+        ("swarm.collective.holder:Holder", "difference", "outer_gradient"),
+        ("swarm.collective.holder:Holder", "goes_on", "resume_local"),
+        ("swarm.pipeline.second_opinion", "SecondOpinion", "SpotChecker"),
+    ],
+)
+def test_a_renamed_object_keeps_its_earlier_name(owner: str, earlier: str, present: str) -> None:
+    found = pkgutil.resolve_name(owner)
+    assert getattr(found, earlier) is getattr(found, present)

@@ -173,7 +173,7 @@ class Attachment:
         swarm: Swarm,
         optimizer: torch.optim.Optimizer,
         learner: AttachedLearner,
-        monitor: ConsistencyMonitor,
+        monitor: ConsistencyMonitor | None = None,
         *,
         asked: Swarm | str | None,
     ) -> None:
@@ -313,7 +313,8 @@ class Attachment:
         """
         try:
             if self.is_here and threading.get_ident() == self._script:
-                self._monitor.check()
+                if self._monitor is not None:
+                    self._monitor.check()
                 if average:
                     self._average_last()
         finally:  # Ctrl-C ends the wait, too
@@ -366,7 +367,8 @@ class Attachment:
         if skipped is not None and bool(skipped):
             return
         if self.is_here:
-            self._monitor.stepped()
+            if self._monitor is not None:
+                self._monitor.stepped()
             self._thread.batch_done()
             self._until_batch()
             if self._mode is not None:

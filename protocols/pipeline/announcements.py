@@ -52,3 +52,7 @@ class Announcer:
     def forget(self) -> None:
         """Forget the announcers. A member queries other members instead."""
         self.spreaders = ()
+
+
+Gossip = Announcer
+"""Its name in an earlier release."""

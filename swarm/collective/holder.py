@@ -149,6 +149,9 @@ class Holder:
             self.learner.flat, fragment, None if fits else self._folder
         )
 
+    difference = outer_gradient
+    """Its name in an earlier release."""
+
     def propose(self, fragment: int, *, alone: bool = False) -> Tensor:
         """Return the outer gradient as it is sent; uncompressed if alone. Raises NonFiniteError."""
         gradient = self.outer_gradient(fragment)
@@ -308,6 +311,9 @@ class Holder:
                 )
                 for index, step in enumerate(since)
             }
+
+    goes_on = resume_local
+    """Its name in an earlier release."""
 
     # --- anywhere ---
 

@@ -28,7 +28,7 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         context: RunContext,
         learner: VectorLearner,
         thread: ScriptThread,
-        monitor: ConsistencyMonitor | None,
+        monitor: ConsistencyMonitor | None = None,
     ) -> None:
         super().__init__(context)
         self._learner = learner
