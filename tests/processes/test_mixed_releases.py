@@ -1,0 +1,87 @@
+"""Daemons of this checkout train together with those of the last release, which is taken from git."""
+
+import os
+import subprocess
+import sys
+import sysconfig
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from murmura.node.control.local import LocalNode
+from tests.patience import PATIENCE_S
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+RELEASE = "bafd2b13a98a178be00b92d5958168d9f5dad727"
+STEPS = 30
+
+TEXT_MODEL = '[model]\nkind = "byte-transformer"\nlayers = 3\nwidth = 32\nheads = 2\ncontext = 32\n'
+DIGITS = '[data]\nkind = "digits"\n[model]\nkind = "mlp"\nlayers = 3\nwidth = 32\n'
+TRAINING = "[training]\nbatch = 6\nsteps = 1000000\nevaluate_every = 10\nevaluation_samples = 6\n"
+TABLES = {
+    "pipeline": "stages = 3\nmicrobatches = 6\nreplicas_to_start = 1\ndirect = true",
+    "collective": "local_steps = 10\npeers_to_start = 3",
+    "gossip": 'batch_every_s = 0.02\nneighbours_to_start = 2\n[optimizer]\nkind = "sgd"\nlr = 0.02',
+    "moe": "grid = [2, 2]\nk = 1\nhidden = 32\nnodes_to_start = 3",
+}
+TOGETHER = {
+    "pipeline": lambda section: len(section["members"]) == 3,
+    "collective": lambda section: section["group"] == 3,
+    "gossip": lambda section: section["neighbours_live"] == 2 and section["models_taken"] > 0,
+    "moe": lambda section: section["peers"] == 3 and section["experts_hosted"] > 0,
+}
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    """Return the arguments with which a `LocalNode` runs the release."""
+    folder = tmp_path_factory.mktemp("release")
+    archive = subprocess.run(
+        ["git", "archive", RELEASE], cwd=Path(__file__).parents[2], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip("this checkout lacks the release's commit")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    # -S skips murmura.pth, which would resolve the release's package names to this checkout.
+    path = os.pathsep.join([str(folder), sysconfig.get_path("purelib")])
+    return {
+        "command": (sys.executable, "-S", "-P", "-m", "node.cli"),
+        "environ": {**os.environ, "PYTHONPATH": path},
+    }
+
+
+@pytest.mark.parametrize("releases", ["new new old", "old old new"])
+@pytest.mark.parametrize("mode", TABLES)
+def test_releases_train_together_without_protocol_faults(
+    tmp_path_factory, released, mode, releases
+):
+    folder = tmp_path_factory.mktemp("m")
+    (text := folder / "text.txt").write_text(" ".join(map(str, range(5000))))
+    data = subprocess.check_output(
+        [*released["command"], "config", "data", text, "--kind", "text"],
+        env=released["environ"],
+        text=True,
+    )
+    model = DIGITS if mode == "gossip" else data + TEXT_MODEL
+    (run := folder / "run.toml").write_text(
+        f'name = "mixed"\nmode = "{mode}"\n{model}{TRAINING}[{mode}]\n{TABLES[mode]}\n'
+    )
+
+    def has_trained(status):
+        section = status["services"].get(mode, {})
+        return (section.get("step") or 0) >= STEPS and TOGETHER[mode](section)
+
+    with ExitStack() as stack:
+        nodes, flags = [], ("--run", str(run))
+        for number, release in enumerate(releases.split()):
+            options = released if release == "old" else {}
+            node = LocalNode(folder / str(number), *flags, "--threads", "1", **options)
+            nodes.append(stack.enter_context(node))
+            node.wait_ready(PATIENCE_S)
+            flags = ("--join", nodes[0].ask("invite")["invite"], "--data", str(text))
+        for node in nodes:
+            node.wait_until(has_trained, PATIENCE_S)
+        for node in nodes:
+            assert node.ask("status")["network"]["faults"] == 0, node.tail()
