@@ -38,6 +38,28 @@ def test_it_knows_the_commands_and_says_what_it_does_not_know(
     assert "run-file" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("words", "page", "heading"),
+    [
+        ("stop and resume", "operations", "Stop and resume"),
+        ("validation", "run-file", "Validation loss"),
+        ("bandwidth", "run-file", "Reduce bandwidth"),
+        ("straggler", "run-file", "Stragglers and rebalancing"),
+        ("BYZANTINE", "security", "What a Byzantine member can do"),
+        (" gradient  accumulation", "memory", "Activations and gradient accumulation"),
+    ],
+)
+def test_another_word_searches_the_manual(words, page, heading, capsys) -> None:
+    assert run(["help", words]) == exit_codes.OK
+    rows = [row.split(maxsplit=3)[2:] for row in capsys.readouterr().out.splitlines()]
+    assert [page, heading] in rows[:2]
+
+
+@pytest.mark.parametrize("words", ["", " ", "(.*", "no such words"])
+def test_a_search_without_a_match_is_a_usage_error(words) -> None:
+    assert run(["help", words]) == exit_codes.USAGE
+
+
 def test_every_topic_is_a_link_and_every_topic_that_the_source_names_is_there() -> None:
     """A copy would go out of date; a message must not lead nowhere."""
     topics = {path.name: path for path in TOPICS.iterdir()}
