@@ -149,7 +149,7 @@ def work_keys(data: Mapping[str, Any], batch: int, length: str, steps: int, take
         return f"batch = {batch}\nsteps = {steps}"
     return (
         f"batch = {batch:<13} # sequences per step, shared by all nodes\n"
-        f"{length:<21} # about {duration(takes_s)} on this machine; more nodes finish sooner"
+        f"{length:<21} # about {duration(takes_s)} on this machine; see `murmura plan` for more nodes"
     )
 
 

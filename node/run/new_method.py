@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from murmura.node.modes import info_of
@@ -36,9 +38,11 @@ def with_method(
     machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
     method, forecast = info.best_method(run, _NODES, machine)
     if forecast.active_nodes == 1:
+        unlimited = info.scaling(run, _NODES, replace(machine, upload_bytes_s=math.inf))
+        cause = "in so short a run" if unlimited.active_nodes == 1 else "over so slow a link"
         say(
-            f"Method: {method}. Warning: averaging would take longer than it saves in so short a"
-            " run, so one machine finishes it sooner than several"
+            f"Method: {method}. Warning: averaging would take longer than it saves {cause},"
+            " so one machine finishes sooner than several"
         )
     else:
         default = info.scaling(run, _NODES, machine).speedup

@@ -93,7 +93,7 @@ def new_tuned_run(
 kind = "huggingface"
 folder = {toml(model.folder)}   # local path; does not affect the run ID
 sha256 = {toml(model.sha256)}   # hash of the config, tokenizer and weights
-files = {model.files}             # version of the list of hashed files
+files = {model.files}             # format version of the hash; not a count
 parameters = {model.parameters}
 layers = {model.layers}
 width = {model.width}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from typing import Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
@@ -20,6 +21,9 @@ from murmura.node.run.plan import (
 )
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Scaling
+
+_BETTER: Final = 1.1
+"""Another method is suggested only above this gain. A smaller one is within the forecast's error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +84,7 @@ def plans(
     if (best_method := info_of(run.mode).best_method) is None:
         return result
     method, row = best_method(run, nodes, machine)
-    is_better = row.speedup > curve[-1].speedup
+    is_better = row.speedup > _BETTER * curve[-1].speedup
     return replace(result, better_method=method, better_method_scaling=row) if is_better else result
 
 

@@ -17,6 +17,7 @@ from murmura.protocols.shown import duration, shown
 
 if TYPE_CHECKING:
     from murmura.node.run.planning import Planned
+    from murmura.protocols.run import RunSpec
 
 _MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])(?:bit(?:/s)?|(?-i:bps)))?", re.IGNORECASE)
 _SIZES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
@@ -100,13 +101,13 @@ def command(
     if as_json:
         print_json({"schema_version": 1, "run": run.name, "nodes": nodes, **asdict(planned)})
         return exit_codes.OK
-    for line in _lines(planned, run.mode, nodes, upload):
+    for line in _lines(planned, run, nodes, upload):
         click.echo(shown(line))
     return exit_codes.OK
 
 
-def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[str]:
-    """Write a table, and what follows from it."""
+def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterator[str]:
+    """Yield the table of modes, and the advice that follows from it."""
     yield f"this machine alone, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s"
     yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
     yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'total time':>16}{'memory':>11}{'upload/day':>13}"
@@ -116,7 +117,14 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
             f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x"
             f"{duration(row.seconds):>16}{memory:>11}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
-    yield from (f"not applicable to this run: {reason}" for reason in planned.impossible)
+    samples = (run.training.steps - run.first_step) * run.training.batch
+    for row in planned.plans:
+        if (times := round(row.samples_per_second * row.seconds / samples)) > 1:
+            yield (
+                f"In {row.mode} mode, every machine takes all steps: the run processes {times} times"
+                " the samples, and ends no sooner."
+            )
+    yield from (f"No forecast for {reason}" for reason in planned.impossible)
     if planned.scaling:
         yield from _scaling_lines(planned)
         return
@@ -127,7 +135,7 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
         yield "One machine alone would be faster than all of them together, if it can hold the model."
         return
     yield f"Recommended mode: {best.mode}" + (
-        ", which this run uses." if best.mode == mode else f" (this run: {mode})."
+        ", which this run uses." if best.mode == run.mode else f" (this run: {run.mode})."
     )
     if slower := [row.mode for row in planned.plans if row.times_one_machine <= 1]:
         yield f"One machine alone would be faster than {' and '.join(slower)}, if it can hold the model."
@@ -135,7 +143,8 @@ def _lines(planned: Planned, mode: str, nodes: int, upload: float) -> Iterator[s
 
 def _scaling_lines(planned: Planned) -> Iterator[str]:
     yield ""
-    yield "This run shares its work. Times are for equal tokens, where more machines end at a higher loss; speedup is at equal loss:"
+    yield "The machines of this run share its tokens, and more machines end at a higher loss."
+    yield "Speedup counts that: it compares with the time that one machine needs for the same loss."
     yield f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}{'local batch':>13}"
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes

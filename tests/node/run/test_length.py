@@ -77,7 +77,10 @@ def test_the_forecast_says_how_many_machines_help(
     (tmp_path / "run.toml").write_text(run_file_for(text, tokens=tokens))
     command = ["plan", str(tmp_path / "run.toml"), "--nodes", str(nodes)]
     assert cli(command) == 0
-    assert advice in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert advice in printed
+    assert f"gossip mode, every machine takes all steps: the run processes {nodes} times" in printed
+    assert "collective mode, every machine" not in printed
     assert cli([*command, "--json"]) == 0
     found = json.loads(capsys.readouterr().out)
     one, two, *_, last = found["scaling"]

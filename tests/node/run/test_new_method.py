@@ -2,6 +2,7 @@ import pytest
 
 from benchmarks.scaling.runs import new_file, parsed
 from murmura.node.errors import ConfigError
+from murmura.node.run.creating import Choices, create_run_file
 from murmura.node.run.file import check_wishes
 from murmura.node.run.new_own import OwnData
 from murmura.swarm.collective.load import round_bytes
@@ -17,6 +18,17 @@ def test_only_a_slow_link_changes_the_method(tmp_path, monkeypatch, mbit, method
     text = new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000, upload=mbit * 1e6 / 8)
     assert parsed(text).table.method == method
     assert ("codec =" in text) == (method == "diloco")
+
+
+@pytest.mark.parametrize(
+    ("tokens", "mbit", "cause"),
+    [(10_000, 1000, "so short a run"), (50_000_000, 0.001, "so slow a link")],
+)
+def test_the_warning_names_why_sharing_does_not_pay(tmp_path, monkeypatch, tokens, mbit, cause):
+    monkeypatch.setattr("murmura.node.run.creating.cores_available", lambda: 4)
+    lines, choices = [], Choices(name="t", tokens=tokens, upload=mbit * 1e6 / 8)
+    create_run_file(str(write_text(tmp_path / "t.txt")), choices, lines.append)
+    assert any(cause in line for line in lines)
 
 
 def test_a_method_that_is_not_installed_is_refused_before_the_node_trains(tmp_path):
