@@ -283,7 +283,7 @@ class Life:
             case DrainAsked(_, reason, deadline_s):
                 return self._step(event, reason, Drain(deadline_s))
             case Drained():
-                return self._step(event, "everything was handed over or dropped", Leave())
+                return self._step(event, "draining has ended", Leave())
             case LeaveAsked(_, reason):
                 return self._step(event, reason, Leave())
             case _:

@@ -118,7 +118,7 @@ class _Commands:
             raise ControlError("bad-params", "deadline_s must be a number of seconds")
         if not 0 <= deadline_s <= 3600:
             raise ControlError("bad-params", "deadline_s must be 0 to 3600 seconds")
-        self._node.life.drain("asked by `murmura drain`", float(deadline_s))
+        self._node.life.drain("asked by `murmura stop` or `murmura drain`", float(deadline_s))
         return {"deadline_seconds": float(deadline_s)}
 
     async def ended(self, params: Params) -> dict[str, Any]:

@@ -130,7 +130,8 @@ def _company(node: Node) -> str:
     """Say how many peers there are, or since when there is none."""
     alone_s = node.life.alone_seconds
     if alone_s is None:
-        return f"{node.life.snapshot.peers} peers"
+        peers = node.life.snapshot.peers
+        return "1 peer" if peers == 1 else f"{peers} peers"
     return f"alone since {utc_text(node.clock.unix_s() - alone_s)}"
 
 

@@ -149,7 +149,7 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
         report["run"].get("seconds_left"),
     )
     if section.get("finished"):
-        how = "finished, `murmura export PATH` writes the model"
+        how = "finished (save the model with `murmura export PATH`)"
     elif section.get("waiting_for"):
         how = f"waiting for {section['waiting_for']}"
     elif not section.get("up") or step is None:

@@ -60,7 +60,7 @@ class ControlClient:
             self._socket.close()
             raise NotRunningError(
                 f"no murmura daemon answers at {path}",
-                "start one with `murmura run`, or name its directory with --state-dir",
+                "start or resume one with `murmura run`, or name its directory with --state-dir",
             ) from error
         except PermissionError as error:
             self._socket.close()

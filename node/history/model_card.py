@@ -86,7 +86,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
     yield "|---|---|--:|--:|"
     for row in facts["contributors"]:
         # Renderers disagree about a backslash before an escaped pipe, so use a broken bar.
-        name = _literal(row["name"].replace("|", "\N{BROKEN BAR}")) if row["name"] else ""
+        name = _literal(row["name"].replace("|", "\N{BROKEN BAR}")) if row["name"] else "unnamed"
         yield f"| {name} | `{row['peer_id']}` | {row['accepted']:,} | {row['unconfirmed']:,} |"
     yield (
         "\nThe counts cover the run up to the export. Accepted work was recorded by other members."

@@ -96,7 +96,7 @@ class NodeConfig:
     generate: bool = True
     """Compute the hosted stage for members who generate text."""
     generate_cache_mb: Annotated[int, Range(1, 1 << 24)] = 1024
-    """For the KV caches of their answers. One member may use half."""
+    """For the KV caches of generation requests. One member may use half."""
     listen: Annotated[tuple[Multiaddr, ...], Size(1, 16)] = EVERYWHERE
     """Port 0 takes any free port: fine behind NAT; fix one to open it in a firewall."""
     announce: Annotated[tuple[Multiaddr, ...], Size(0, 16)] = ()

@@ -134,7 +134,11 @@ class Replay:
                 self._keep(replayed, fragment, history.lines[0], past, chunks)
                 history, rounds = after, rounds + 1
         except (*CALL_FAILURES, NonFiniteError) as error:
-            log.info("rounds not replayed: peer=%s reason=%s", wanted.peer, error)
+            log.info(
+                "cannot replay rounds, downloading the parameters instead: peer=%s reason=%s",
+                wanted.peer,
+                error,
+            )
             return None
         if not rounds or wanted.line not in history.lines:
             return None

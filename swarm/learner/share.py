@@ -40,7 +40,9 @@ class DataShare:
         """Claim a partition, or move `learner` to another if a peer with priority has claimed ours."""
         chosen = choose_partition(self._me, claims, self._task.partitions, held=self.partition)
         if chosen != self.partition:
-            log.info("partition: %d of %d", chosen, self._task.partitions)
+            log.info(
+                "data partition claimed: index=%d partitions=%d", chosen, self._task.partitions
+            )
             self.partition = chosen
             if learner is not None:
                 learner.batches = self.batches()

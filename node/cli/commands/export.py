@@ -100,7 +100,7 @@ def command(
         print_json(answer if start is None else answer | {"start": start})
     else:
         facts = ", ".join(
-            f"{key} {value}"
+            f"{key} {value:.4g}" if key.endswith("loss") and value is not None else f"{key} {value}"
             for key, value in answer.items()
             if key not in ("schema_version", "path") and not isinstance(value, dict)
         )

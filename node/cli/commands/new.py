@@ -79,7 +79,8 @@ from murmura.protocols.ids import PeerID
     cls=GroupedOption,
     heading="Model and machines",
     default=True,
-    help="Without the template, each answer directly continues its prompt, as in code completion.",
+    help="Format conversations with the model's chat template. Without it, each answer directly"
+    " continues its prompt, as in code completion. [default: on]",
 )
 @click.option(
     "--model",

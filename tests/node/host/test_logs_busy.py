@@ -129,5 +129,5 @@ def test_over_an_hour_no_phrase_is_written_more_than_once_a_minute(tmp_path: Pat
         times for (_, phrase), times in found.times_s.items() if phrase.startswith("heartbeat")
     )
     assert 58 <= len(beats) <= 60
-    assert ", 1 peers, step 1" in found.last["heartbeat"]
+    assert ", 1 peer, step 1" in found.last["heartbeat"]
     assert found.counted > 2 * (HOUR_S / STEP_S) * 0.9
