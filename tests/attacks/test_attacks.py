@@ -16,10 +16,11 @@ from benchmarks.byzantine.attacks import (
     little_is_enough,
     sign_flip,
 )
+from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
 from tests.attacks import cheats
 from tests.attacks.cheats import HONEST, hands_in
-from tests.attacks.swarm import Kind, Swarm, play
+from tests.attacks.swarm import RUN, Kind, Node, Swarm, play
 
 pytestmark = [pytest.mark.trio, pytest.mark.slow, pytest.mark.guard]
 
@@ -135,6 +136,11 @@ def test_a_newcomer_that_is_given_a_false_model_does_not_take_it(tmp_path: Path)
     play(tmp_path, script)
 
 
+def knows_all_honest_peers(node: Node) -> bool:
+    averages = node.holder.worked.averages
+    return all(averages.get(member_name(peer), 0) >= RUN.security.probation for peer in HONEST)
+
+
 def test_whoever_comes_with_many_identities_does_not_put_its_model_in_place_of_the_runs(
     tmp_path: Path,
 ) -> None:
@@ -147,6 +153,9 @@ def test_whoever_comes_with_many_identities_does_not_put_its_model_in_place_of_t
         for node in crowd:
             node.peer.contacts_found(tuple(other.me for other in crowd))
         await swarm.until(lambda: all(node.peer.core.rounds >= 4 for node in swarm.nodes))
+        # One that missed the first rounds is on probation. With fewer than three others past it, a
+        # member also polls strangers (docs/security.md).
+        await swarm.until(lambda: all(map(knows_all_honest_peers, honest)))
         theirs = {line for node in crowd for line in node.holder.histories[0].lines[:-1]}
         swarm.meet()
         rounds = {node: node.peer.core.rounds for node in honest}

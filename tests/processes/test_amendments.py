@@ -97,8 +97,12 @@ def test_a_finished_run_continues_from_its_weights(start, mode):
     final, apart = weights(owner), (weights(owner) - weights(member)).norm()
     shares_steps = mode in ("collective", "pipeline")
     if shares_steps:
+        # A collective peer saves every 8 steps from its first checkpoint, which is at step 4 or 8.
+        stored = owner.json("checkpoints", "list")["checkpoints"]
+        averages = [one["step"] for one in stored if one["part"] == "outer" and one["step"] < 24]
+        step = str(max(averages) if mode == "collective" else 16)
         earlier = weights(
-            owner, "checkpoints", "export", "--step", "16", "--also", str(member.paths.state_dir)
+            owner, "checkpoints", "export", "--step", step, "--also", str(member.paths.state_dir)
         )
     assert "only the run's owner" in member.command("amend", "--steps", "+8").stderr
 
@@ -113,7 +117,7 @@ def test_a_finished_run_continues_from_its_weights(start, mode):
         assert (weights(member) - final).norm() <= 1e-4 + 2 * apart
         return
     assert "no complete checkpoint" in owner.command("amend", "--rewind", "17").stderr
-    amend(owner, "--rewind", "16")
+    amend(owner, "--rewind", step)
     assert finished(nodes, 2) == {32}
     assert (weights(member) - earlier).norm() < 1e-4 < (final - earlier).norm()
     amend(owner, "--rewind", "best", "--steps", "40", "--lr", "0.003")

@@ -100,7 +100,7 @@ def test_it_says_which_step_failed(tmp_path: Path) -> None:
                 address = node.addresses()[0]
                 stranger = address.replace(str(node.peer_id), str(SOMEBODY))
                 assert "another peer answers" in (await failure(stranger))
-                assert "not a Murmura node" in (await failure(address))
+                assert "does not serve a Murmura status" in (await failure(address))
                 await Service(node, "status", answer=answer, accept=refuse).start()
                 refusal = await failure(address)
                 assert "it refuses (busy): too many\\n\\x1b[31mstrangers" in refusal
