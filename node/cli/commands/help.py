@@ -56,7 +56,7 @@ def _search(chapters: Mapping[str, Traversable], words: str) -> list[tuple[str, 
     for name, chapter in chapters.items():
         if not wanted or name.startswith("example-"):
             continue
-        # A comment in a code block looks like a heading, but only a page's title has a single #.
+        # A single # may start a comment in a code block, so split at subheadings only.
         for section in re.split(r"(?m)^#{2,} ", chapter.read_text("utf-8")):
             heading = section.partition("\n")[0].removeprefix("# ")
             if count := " ".join(section.casefold().split()).count(wanted):

@@ -144,7 +144,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
 def _scaling_lines(planned: Planned) -> Iterator[str]:
     yield ""
     yield "The machines of this run share its tokens, and more machines end at a higher loss."
-    yield "Speedup counts that: it compares with the time that one machine needs for the same loss."
+    yield "Speedup includes that cost: it is relative to one machine's time to the same loss."
     yield f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}{'local batch':>13}"
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes
