@@ -154,7 +154,7 @@ def test_whoever_comes_with_many_identities_does_not_put_its_model_in_place_of_t
             node.peer.contacts_found(tuple(other.me for other in crowd))
         await swarm.until(lambda: all(node.peer.core.rounds >= 4 for node in swarm.nodes))
         # One that missed the first rounds is on probation. With fewer than three others past it, a
-        # member also polls strangers (docs/security.md).
+        # member also polls new peers (docs/security.md).
         await swarm.until(lambda: all(map(knows_all_honest_peers, honest)))
         theirs = {line for node in crowd for line in node.holder.histories[0].lines[:-1]}
         swarm.meet()
