@@ -492,7 +492,7 @@ def test_a_node_that_is_alone_says_so_and_since_when(tmp_path: Path) -> None:
         other = await world.node(join=invite_of(first))
         await trio.sleep(100)
         assert build_status(first, now_unix_s=5000.0)["network"]["alone_since"] is None
-        assert ", 1 peer" in one_line(first)
+        assert "1 peer" in one_line(first).split(", ")
         world.network.crash(other.peer_id)
         await trio.sleep(3600)
         assert "alone since 1970-01-01T00:03:" in one_line(first)
