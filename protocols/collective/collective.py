@@ -402,7 +402,10 @@ class Collective:
             case RoundBegun(_, index, finite):
                 return self._begun(index, finite=finite)
             case MeanApplied(now_s, index, finite):
-                self._applied(now_s, self.fragments[index], finite=finite)
+                fragment = self.fragments[index]
+                self._applied(now_s, fragment, finite=finite)
+                if finite:
+                    self.progress.averaged(index, fragment.line, fragment.group)
             case StateAdopted(_, index, finite):
                 taken = self.progress.adopted(index, finite=finite)
                 if finite and isinstance(job, AdoptState):

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from murmura.protocols.collective.events import (
@@ -96,8 +96,12 @@ class PeerProgress:
         """By fragment: all members that reported the wanted state."""
         self._lines: dict[int, tuple[bytes, bytes]] = {}
         """By fragment: the lineage hash of the wanted state, and ours when it was chosen."""
-        self._behind: dict[int, bytes] = {}
-        """The fragments that are behind in the last poll, with the parent of the members' state."""
+        self._behind: dict[int, tuple[bytes, ...]] = {}
+        """The fragments that are behind in the last poll, with the members' state and its parent."""
+        self._groups: dict[int, Collection[PeerID]] = {}
+        """By fragment: the members of the round that produced our state."""
+        self._overtaken: set[tuple[PeerID, int]] = set()
+        """Members and fragments whose answers to this poll predate a round that we had together."""
         self.rounds: dict[int, int] = {}
         """By fragment: the newest round in flight among members with our state, in the last poll."""
         self._polls = 0
@@ -145,6 +149,14 @@ class PeerProgress:
         """Record that a member did not respond."""
         self._asked.discard(peer)
 
+    def averaged(self, fragment: int, line: bytes, group: Collection[PeerID]) -> None:
+        """Record that a round with this group produced our new state, which may outdate a poll."""
+        self._groups[fragment] = group
+        self._overtaken |= {(peer, fragment) for peer in group if peer in self._answers}
+        if self._behind.get(fragment, ())[:1] == (line,):
+            del self._behind[fragment]
+            self._donors.pop(fragment, None)
+
     def fetched(self, event: StateFetched | StateFailed) -> None:
         """Record the result of a fetch."""
         if self._fetching != event.fragment:
@@ -167,6 +179,8 @@ class PeerProgress:
         """Return and forget a fetched state, which was adopted if `finite`."""
         self.adoptions += int(finite)
         self._has_adopted = finite
+        if finite:
+            self._groups.pop(fragment, None)
         return self._fetched.pop(fragment)
 
     # --- queries and effects ---
@@ -191,7 +205,7 @@ class PeerProgress:
 
     def is_far_ahead(self, fragment: int, line: bytes) -> bool:
         """Tell whether the members' state is not a child of `line`, so our round cannot produce it."""
-        return self._behind.get(fragment, line) != line
+        return line not in self._behind.get(fragment, (line,))
 
     def go_on(
         self, now_s: float, contacts: Sequence[PeerID], mine: Sequence[FragmentStatus]
@@ -213,6 +227,7 @@ class PeerProgress:
         self._state = "asking"
         self.since_s = min(self.since_s, now_s)
         self._answers.clear()
+        self._overtaken.clear()
         self.alongside.clear()
         known = [peer for peer in contacts if self._is_known(peer)]
         among = known if len(known) >= KNOWN_MIN else contacts
@@ -234,7 +249,10 @@ class PeerProgress:
         self._behind.clear()
         self.rounds.clear()
         for index, own in enumerate(mine):
-            found = {peer: status.fragments[index] for peer, status in said.items()}
+            found = {
+                peer: self._current(peer, index, status.fragments[index], own)
+                for peer, status in said.items()
+            }
             verdict = judge(
                 self._own, own, found, counts=self._counts, alongside=len(self.alongside)
             )
@@ -243,8 +261,7 @@ class PeerProgress:
                 if any(waiting):
                     self.rounds[index] = max(waiting)
                 continue
-            (*_, before) = found[verdict.donors[0]].lines[:2]
-            self._behind[index] = before
+            self._behind[index] = found[verdict.donors[0]].lines[:2]
             if self._polls < POLLS_MAX and self._waits_for_round(index, verdict, found):
                 continue
             donors = list(verdict.donors)
@@ -254,6 +271,14 @@ class PeerProgress:
             self._lines[index] = verdict.line, own.lines[0]
         self._state = "fetching"
         self.wake_at_s = math.inf  # the shell's deadline bounds a fetch
+
+    def _current(
+        self, peer: PeerID, index: int, theirs: FragmentStatus, own: FragmentStatus
+    ) -> FragmentStatus:
+        """A member that answered before the end of a round with us has our state by now."""
+        was_in_ours = peer in self._groups.get(index, ()) and theirs.round == own.version
+        is_old = was_in_ours or (peer, index) in self._overtaken
+        return replace(own, round=0) if is_old and theirs.lines[0] in own.lines[1:] else theirs
 
     def _forget_step_if_behind(self) -> None:
         """The peers that reported the step may have left before we had their state."""

@@ -1,4 +1,4 @@
-"""Whom a member asks where the run is."""
+"""Which members a peer polls, and which answers still count."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from murmura.protocols.collective.events import AskStatus
+from murmura.protocols.collective.events import AskStatus, FetchState
+from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
 from murmura.protocols.collective.progress import ASKED_MAX, CHECK_S, KNOWN_MIN, PeerProgress
 from murmura.protocols.ids import PeerID
 
@@ -26,3 +27,52 @@ def test_many_identities_do_not_outvote_those_who_are_known(known: int) -> None:
         assert set(asked) == veterans
     else:
         assert len(asked) == ASKED_MAX, "they may be all that has gone on"
+
+
+GROUP = CROWD[:4]
+OLD, NEW = b"o" * 16, b"n" * 16
+BEFORE, DURING = FragmentStatus(0, (OLD,), 0), FragmentStatus(0, (OLD,), 10)
+AFTER = FragmentStatus(10, (NEW, OLD), 0)
+
+
+def polling():
+    progress = PeerProgress(OWN, rng=random.Random(1))
+    progress.doubt(0.0)
+    assert len(progress.go_on(1.0, GROUP, [DURING])) == len(GROUP)
+    return progress
+
+
+def answer(progress, status):
+    for peer in GROUP:
+        progress.answered(peer, PeerStatus(10, (status,)))
+
+
+@pytest.mark.parametrize("status", [BEFORE, DURING])
+def test_answers_from_before_a_shared_round_do_not_outvote_its_result(status):
+    progress = polling()
+    answer(progress, status)
+    progress.averaged(0, NEW, (OWN, *GROUP))
+    assert progress.go_on(2.0, GROUP, [AFTER]) == []
+    assert progress.settled
+
+
+@pytest.mark.parametrize(
+    ("status", "group", "is_behind"),
+    [(DURING, GROUP, False), (DURING, (), True), (BEFORE, GROUP, True)],
+    ids=["finishing our round", "in a round without us", "gave our round up"],
+)
+def test_members_outvote_our_new_state_unless_they_are_about_to_have_it(status, group, is_behind):
+    progress = polling()
+    progress.averaged(0, NEW, (OWN, *group))
+    answer(progress, status)
+    progress.go_on(2.0, GROUP, [AFTER])
+    assert progress.is_behind == is_behind
+
+
+def test_a_peer_whose_own_round_produces_the_members_state_is_no_longer_behind():
+    progress = polling()
+    answer(progress, AFTER)
+    assert [type(effect) for effect in progress.go_on(2.0, GROUP, [DURING])] == [FetchState]
+    progress.averaged(0, NEW, (OWN, *GROUP))
+    assert not progress.is_after(0)
+    assert not progress.is_far_ahead(0, NEW)
