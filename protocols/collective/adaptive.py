@@ -157,8 +157,17 @@ class AdaptiveCollective(Collective):
             return Gathering(peers, floor_s, max(spec.gather_ceiling_s, 2 * step_s))
         # Waiting for one member pays until the others could have done its share themselves.
         floor_s = max(spec.gather_floor_s, 2 * plan.step_s, plan.round_s / max(2, len(peers)))
-        floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2)) + self._grace_s
+        floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2))
+        floor_s += self._grace_s + self._last_round_lead_s
         return Gathering(peers, floor_s, _CEILING_FLOORS * floor_s)
+
+    @property
+    def _last_round_lead_s(self) -> float:
+        """How much sooner one member may finish than another. Nobody joins the last round early."""
+        work_s = [share.target * share.sample_s for share in self.plan.shares]
+        if self.plan.version < self.budget.steps or not any(work_s):
+            return 0.0
+        return self.plan.round_s * (1 - min(work_s) / max(work_s))
 
     def allow_delay(self, seconds: float) -> None:
         """Members evaluate during this round, and some may take this much longer than we did."""

@@ -104,11 +104,12 @@ def next_plan(
         n + b * math.ceil(overlap * n / b) for b, n in zip(setup.batches, targets, strict=True)
     ]
     ends_at = max(version + 1, (done + sum(targets)) // budget.batch)
-    if is_last := ends_at >= budget.steps:
-        wanted = [-(-(budget.samples - done) * target // sum(targets)) for target in targets]
+    is_last, left = ends_at >= budget.steps, budget.samples - done
+    if is_last or sum(wanted) > left:
+        wanted = [-(-left * target // sum(targets)) for target in targets]
 
     shares, cursor = [], plan.cursor % _POSITIONS
-    free = max(0, budget.samples - done - sum(member.report.backlog for member in members))
+    free = max(0, left - sum(member.report.backlog for member in members))
     for member, batch, target, want in zip(members, setup.batches, targets, wanted, strict=True):
         backlog = member.report.backlog
         count = min(max(0, want - backlog), free)

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
-from murmura.protocols.collective.plan import Report, to_bytes
+from murmura.protocols.collective.plan import Report, Share, member_name, to_bytes
 from murmura.protocols.collective.planner import SPEED_RATIO_MAX
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
@@ -233,3 +233,24 @@ def test_a_run_ends_even_if_every_mean_is_rejected():
     world = started(3, steps=100)
     world.rejects = lambda who, version: True
     finish(world)
+
+
+@pytest.mark.parametrize("steps", range(400, 430, 3))
+def test_equal_peers_on_a_slow_link_share_the_last_rounds_evenly(steps):
+    world = started(8, steps, exchange_s=3.0)
+    finish(world)
+    assert not any(node.core.missed for node in world.nodes.values())
+    counts = [len(node.positions) for node in world.nodes.values()]
+    assert max(counts) - min(counts) <= 8  # one global batch
+
+
+def test_the_last_round_waits_for_the_member_with_the_most_work():
+    core = started(2).nodes[peer(0)].core
+    idle, busy = (
+        Share(name=member_name(peer(n)), batch=1, target=100 * n, start=0, count=0, sample_s=1.0)
+        for n in range(2)
+    )
+    core.fragments[0].plan = replace(core.plan, version=STEPS, shares=(idle, busy), round_s=100.0)
+    assert core.gathering.floor_s > 100
+    core.fragments[0].plan = replace(core.plan, version=STEPS - 1)  # it joins early
+    assert core.gathering.floor_s < 50
