@@ -104,6 +104,7 @@ class OuterMethod(ABC):
     def shared_copy(self) -> Self:
         """Return a method with a copy of the shared state, and no private state yet."""
         copied = type(self)(self._spec, self.fragments, self.parameters)
+        copied._statistics = self._statistics
         for name, vector in copied.vectors().items():
             spool.copy_into(vector, self.vectors()[name])
         return copied

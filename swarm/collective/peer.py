@@ -82,7 +82,7 @@ from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
 from murmura.swarm.collective.info import OUTER
-from murmura.swarm.collective.replay import REPLAY_SERVICE, Replay
+from murmura.swarm.collective.replay import REPLAY_SERVICE, Replay, can_replay
 from murmura.swarm.collective.screening import VOTES_SERVICE, MeanRejectedError, Screening
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.learner.learner import TrainedBatch
@@ -186,7 +186,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             for fragment in range(len(holder.fragments))
         ]
         self.last_group: tuple[PeerID, ...] = ()
-        self.replay = Replay(resources, holder, run.training.steps) if holder.outer.codec else None
+        self.replay = Replay(resources, holder, run.training.steps) if can_replay(holder) else None
         self._codecs: dict[int, BlockCodec | None] = {}
         """By fragment: the outer method's codec in the current round."""
         self._past: dict[int, tuple[tuple[slice, ...], tuple[Chunk, ...]]] = {}
@@ -552,7 +552,9 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _download(self, wanted: FetchState) -> tuple[dict[str, Tensor], History]:
         fragment = wanted.fragment
-        if self.replay:
+        # Other library versions may initialize differently, so a new peer downloads if it can.
+        is_new = not (self.core.ready or self._holder.version)
+        if self.replay and (not is_new or self._holder.spec.is_zeroth_order):
             async with self._outer_lock:
                 ours = self._holder.histories[fragment]
                 copied = await self._codec.run_own(self._holder.outer_copy)

@@ -36,7 +36,10 @@ from murmura.swarm.resources import Resources
 log = logging.getLogger(__name__)
 
 REPLAY_SERVICE: Final = "replay"
-_BYTES_PER_PARAMETER_MAX: Final = 2
+_ROOM_BYTES: Final = 64 << 20
+"""Memory for the past rounds of all fragments, with any method."""
+_ROOM_BYTES_PER_PARAMETER: Final = 2
+"""The same for a method with its own codec, if that is more."""
 _HEADER_S: Final = 8.0
 _CHUNK_S: Final = 120.0
 
@@ -44,8 +47,17 @@ _Rounds: TypeAlias = dict[bytes, tuple[PastRound, tuple[Chunk, ...]]]
 """Oldest first, by the lineage hash of the state before the round."""
 
 
+def can_replay(holder: Holder) -> bool:
+    """Tell whether means are compressed, and two rounds fit. A poll often takes one more round."""
+    if holder.outer.codec:
+        return True
+    codec = codecs.codec_of_means(codecs.CODECS[holder.spec.codec])
+    round_bytes = sum(spec.byte_count for spec in codec.specs(len(holder.outer.parameters)))
+    return not codec.direct and 2 * round_bytes <= _ROOM_BYTES
+
+
 class Replay:
-    """Serves and replays past rounds, for an outer method with its own codec.
+    """Serves and replays past rounds, if `can_replay`.
 
     Args:
       steps: the run's length.
@@ -89,7 +101,10 @@ class Replay:
     ) -> None:
         kept[line] = past, chunks
         size = sum(tensor.data.nbytes for chunk in chunks for tensor in chunk)
-        room = _BYTES_PER_PARAMETER_MAX * self._holder.fragments.size(fragment)
+        outer, parameters = self._holder.outer, self._holder.fragments.size(fragment)
+        room = _ROOM_BYTES * parameters // len(outer.parameters)
+        if outer.codec:
+            room = max(room, _ROOM_BYTES_PER_PARAMETER * parameters)
         while len(kept) > min(self._holder.rounds_kept, room // size):
             del kept[next(iter(kept))]
 
@@ -176,8 +191,8 @@ class Replay:
     ) -> tuple[EncodedVector, tuple[Chunk, ...]]:
         shards = itertools.pairwise(itertools.accumulate(past.shards, initial=0))
         spans = [span for ends in shards for span in chunk_spans(slice(*ends), CHUNK_ELEMENTS)]
-        of_proposals = await self._thread.run_own(outer.codec_of, wanted.fragment)
-        assert of_proposals is not None
+        own_codec = await self._thread.run_own(outer.codec_of, wanted.fragment)
+        of_proposals = own_codec or codecs.CODECS[self._holder.spec.codec]
         codec, chunks = codecs.codec_of_means(of_proposals, len(past.members)), []
         for index, span in enumerate(spans):
             request = encode(RoundWanted(wanted.fragment, line, index))

@@ -1,0 +1,87 @@
+"""Catching up with the default method, among real peers in virtual time."""
+
+from dataclasses import replace
+
+import pytest
+import torch
+import trio
+
+from benchmarks.virtual.swarm import Machine, simulate
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.collective import replay
+from murmura.swarm.collective.holder import Holder
+from tests.attacks.test_defaults import EARLIER, assert_one_model
+from tests.swarm.collective.test_holder import born
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(("codec", "fragments"), [("e3m0", 1), ("int8", 2)])
+def test_a_peer_joins_although_its_download_takes_longer_than_a_round(codec, fragments):
+    table = replace(EARLIER.table, codec=codec, fragments=fragments, peers_to_start=3)
+    run = replace(
+        EARLIER,
+        table=table,
+        model=replace(EARLIER.model, layers=3, width=256),
+        training=replace(EARLIER.training, steps=150),
+    )
+    slow = Machine(upload_bytes_s=50e3 / fragments)
+
+    async def script(swarm):
+        first, *_ = await swarm.add(dict.fromkeys(range(3), slow))
+        await swarm.until(lambda: first.peer.core.step >= 20)
+        round_s = trio.current_time() / (20 / table.local_steps)
+        state_bytes = sum(vector.nbytes for vector in first.holder.outer.vectors().values())
+        assert state_bytes / fragments / slow.upload_bytes_s > round_s
+        (late,) = await swarm.add({3: slow})
+        await swarm.finish(swarm.nodes)
+        assert STATE_SERVICE in late.peer._caller.statistics().services
+        assert late.peer.replay.rounds_replayed
+        assert late.peer.core.rounds >= 10 * fragments
+        assert_one_model(swarm.nodes, below=1.0)  # it starts at 2.3
+
+    simulate(run, script)
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("method", ["diloco", "lion"])
+def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method):
+    run = replace(EARLIER, table=replace(EARLIER.table, method=method, peers_to_start=2))
+
+    def initialize_differently(node):
+        node.holder.outer.parameters.mul_(2)
+        node.holder.take_outer(0)
+
+    async def script(swarm):
+        first, _ = await swarm.add(dict.fromkeys(range(2), Machine()))
+        await swarm.until(lambda: first.peer.core.rounds >= 2)
+        await swarm.add({2: Machine(prepare=initialize_differently)})
+        await swarm.finish(swarm.nodes)
+        assert_one_model(swarm.nodes, below=2.0)
+
+    simulate(run, script)
+
+
+@pytest.mark.parametrize(
+    ("method", "codec", "room", "expected"),
+    [
+        ("diloco", "e3m0", 3, True),
+        ("diloco", "e3m0", 1, False),
+        ("diloco", "float32", 100, False),
+        ("lion", "float32", 0, True),
+    ],
+)
+def test_rounds_are_kept_only_if_they_are_small(monkeypatch, method, codec, room, expected):
+    holder = Holder(born().learner, CollectiveSpec(method=method, codec=codec))
+    monkeypatch.setattr(replay, "_ROOM_BYTES", room * len(holder.outer.parameters))
+    assert replay.can_replay(holder) == expected
+
+
+def test_a_copy_of_the_outer_state_treats_running_statistics_alike():
+    holder = Holder(born().learner, CollectiveSpec())
+    layout = holder.learner.hosted.layout
+    holder.outer.has_statistics([layout.pieces[0].name], layout)
+    copied = holder.outer_copy()
+    for outer in (holder.outer, copied):
+        outer.step(0, torch.ones_like(outer.parameters))
+    assert torch.equal(copied.parameters, holder.outer.parameters)
