@@ -43,7 +43,7 @@ _SEED: Final = 0
 _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
 """What `peft` calls the settings of a run."""
 _OTHER_KINDS: Final = (
-    *("alpha_pattern", "fan_in_fan_out", "layers_to_transform", "modules_to_save"),
+    *("alpha_pattern", "layers_to_transform", "modules_to_save"),
     *("rank_pattern", "target_parameters", "trainable_token_indices", "use_dora", "use_rslora"),
 )
 """Settings, off by default, with which the same matrices would mean something else."""

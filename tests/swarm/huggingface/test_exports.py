@@ -68,6 +68,19 @@ def test_adapters_and_their_merge_are_the_trained_model(tmp_path, data, family, 
         torch.testing.assert_close(model(TOKENS).logits, expected, atol=1e-5, rtol=1e-5)
 
 
+@pytest.mark.filterwarnings("ignore:.*fan_in_fan_out")
+def test_gpt2_adapters_that_peft_saved_can_be_opened(tmp_path):
+    from peft import LoraConfig, get_peft_model
+
+    config = LoraConfig(
+        r=2, target_modules=["c_attn"], fan_in_fan_out=True, init_lora_weights=False
+    )
+    model = get_peft_model(load(write_family("gpt2", tmp_path / "base")), config).eval()
+    model.save_pretrained(tmp_path / "adapters")
+    opened = open_folder(tmp_path / "adapters").module.network
+    torch.testing.assert_close(opened(TOKENS).logits, model(TOKENS).logits)
+
+
 def test_an_adapter_export_has_the_stop_token_and_all_tokenizer_files(tmp_path, data):
     base = write_family("gemma2", tmp_path / "base")
     (base / "tokenizer.model").write_bytes(b"pieces")
