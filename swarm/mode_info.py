@@ -103,6 +103,14 @@ class Scaling:
     sent_bytes_per_second: float
 
 
+@dataclass(frozen=True, slots=True)
+class MethodChoice:
+    name: str
+    forecast: Scaling
+    link_too_slow: bool
+    """The bandwidth alone keeps the default method from using a second machine."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Metric:
     """One figure of a mode's section of the status, as Prometheus reads it: `murmura_<mode>_<name>`."""
@@ -165,8 +173,8 @@ class ModeInfo:
     stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"
     """How members' work relates to the run's steps, which bounds their contributions."""
     scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
-    best_method: Callable[[RunSpec, int, Machine], tuple[str, Scaling]] | None = None
-    """Like `scaling`, for the built-in method that suits these machines best, with its name."""
+    best_method: Callable[[RunSpec, int, Machine], MethodChoice] | None = None
+    """Chooses the built-in outer method for this many machines."""
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
     """With how many nodes training begins."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()

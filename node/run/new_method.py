@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final
 
 from murmura.node.modes import info_of
@@ -36,10 +34,10 @@ def with_method(
     parameters = footprint.parameters_of(run.model, footprint.whole(run.model))
     flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))
     machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
-    method, forecast = info.best_method(run, _NODES, machine)
+    best = info.best_method(run, _NODES, machine)
+    method, forecast = best.name, best.forecast
     if forecast.active_nodes == 1:
-        unlimited = info.scaling(run, _NODES, replace(machine, upload_bytes_s=math.inf))
-        cause = "in so short a run" if unlimited.active_nodes == 1 else "over so slow a link"
+        cause = "over so slow a link" if best.link_too_slow else "in so short a run"
         say(
             f"Method: {method}. Warning: averaging would take longer than it saves {cause},"
             " so one machine finishes sooner than several"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
@@ -21,9 +20,6 @@ from murmura.node.run.plan import (
 )
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Scaling
-
-_BETTER: Final = 1.1
-"""Another method is suggested only above this gain. A smaller one is within the forecast's error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,9 +79,10 @@ def plans(
     result = Planned(alone, tuple(planned), tuple(impossible), curve, useful_nodes(curve))
     if (best_method := info_of(run.mode).best_method) is None:
         return result
-    method, row = best_method(run, nodes, machine)
-    is_better = row.speedup > _BETTER * curve[-1].speedup
-    return replace(result, better_method=method, better_method_scaling=row) if is_better else result
+    best = best_method(run, nodes, machine)
+    if best.forecast.speedup <= curve[-1].speedup:
+        return result
+    return replace(result, better_method=best.name, better_method_scaling=best.forecast)
 
 
 def _measure_small_batch(run: RunSpec, config: NodeConfig, seconds: float) -> tuple[int, float]:

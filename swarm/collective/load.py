@@ -10,7 +10,7 @@ from murmura.protocols.collective.planner import STANDBY_GAIN
 from murmura.protocols.collective.recipe import Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import Machine, Scaling, StepLoad
+from murmura.swarm.mode_info import Machine, MethodChoice, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _BYTES_PER_PARAMETER: Final = {
@@ -18,9 +18,10 @@ _BYTES_PER_PARAMETER: Final = {
 }  # fmt: skip
 """By codec: for a proposal sent to the shard's owner, and for the mean sent back."""
 _SIGN_BYTES: Final = 1 / 8 + 2 / 256
-_EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.9}
-"""What a sample teaches, by method. Lion measured 0.99 (docs/results.md), but on one small model, so
-it is chosen only where it saves a tenth of the time."""
+_EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.99}
+"""Sample efficiency by method, as measured in docs/results.md."""
+_GAIN_MIN: Final = 1.1
+"""Lion was measured on one small model, so it replaces the default only above this gain."""
 _ROUND_HOPS: Final = 9
 """Messages in sequence: Join, Form, Agree, Begin, the parts, their means, Have, and two for the vote."""
 
@@ -75,17 +76,17 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
     )
 
 
-def best_method(run: RunSpec, nodes: int, machine: Machine) -> tuple[str, Scaling]:
-    """Return the built-in outer method that reaches a given loss soonest, and its forecast.
+def best_method(run: RunSpec, nodes: int, machine: Machine) -> MethodChoice:
+    """Return the built-in outer method that reaches a given loss soonest.
 
-    If the link is too slow to share the run with any method, return the one that sends least.
+    If the link is too slow to share the run with the default, return the one that sends least.
     """
     forecasts = {
         method: scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
         for method in _EFFICIENCY
     }
-    method = max(forecasts, key=lambda method: forecasts[method].speedup)
+    default, lion = forecasts["diloco"], forecasts["lion"]
     unlimited = scaling(run, nodes, replace(machine, upload_bytes_s=math.inf))
-    if forecasts[method].active_nodes == 1 < unlimited.active_nodes:
-        method = "lion"
-    return method, forecasts[method]
+    is_too_slow = default.active_nodes == 1 < unlimited.active_nodes
+    method = "lion" if is_too_slow or lion.speedup > _GAIN_MIN * default.speedup else "diloco"
+    return MethodChoice(method, forecasts[method], is_too_slow)

@@ -1,13 +1,16 @@
+from types import SimpleNamespace
+
 import pytest
 
 from benchmarks.scaling.runs import new_file, parsed
 from murmura.node.errors import ConfigError
+from murmura.node.run import planning
 from murmura.node.run.creating import Choices, create_run_file
 from murmura.node.run.file import check_wishes
 from murmura.node.run.new_own import OwnData
-from murmura.swarm.collective.load import round_bytes
+from murmura.swarm.collective.load import best_method, round_bytes
 from murmura.swarm.collective.methods import method_named
-from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.mode_info import Machine, NodeOptions
 from murmura.swarm.whole_model.forecast import trained_numbers
 from tests.attacks.small_run import small_run, write_text
 
@@ -29,6 +32,21 @@ def test_the_warning_names_why_sharing_does_not_pay(tmp_path, monkeypatch, token
     lines, choices = [], Choices(name="t", tokens=tokens, upload=mbit * 1e6 / 8)
     create_run_file(str(write_text(tmp_path / "t.txt")), choices, lines.append)
     assert any(cause in line for line in lines)
+
+
+def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
+    run = parsed(new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000))
+    monkeypatch.setattr(planning, "measure_mode", lambda *_: [SimpleNamespace(value=20.0)])
+    monkeypatch.setattr(planning, "in_other_modes", lambda run: [run])
+    monkeypatch.setattr(planning, "cap_library_threads", lambda _: None)
+    config, suggested = SimpleNamespace(compute_threads=1), []
+    for upload in (1e4 * 1.3**power for power in range(30)):
+        planned = planning.plans(run, config, nodes=4, upload_bytes_s=upload, seconds=0)
+        best = best_method(run, 4, Machine(1 / 20, 0.0, upload))
+        if best.forecast.active_nodes > 1:
+            assert (planned.better_method or "diloco") == best.name
+            suggested.append(planned.better_method)
+    assert set(suggested) == {"lion", None}
 
 
 def test_a_method_that_is_not_installed_is_refused_before_the_node_trains(tmp_path):
