@@ -28,6 +28,11 @@ def shown_all(data: Any) -> Any:
     return data
 
 
+def counted(count: int, noun: str) -> str:
+    """`1 peer`, `1,024 peers`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def duration(seconds: float) -> str:
     """`42 s`, `3 min 20 s`, `5 h 12 min`, `3 d 4 h`."""
     whole = int(seconds)

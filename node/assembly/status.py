@@ -20,6 +20,7 @@ from murmura.node.host.limits import descriptors_open
 from murmura.node.host.logs import utc_text
 from murmura.protocols.life import LifeState
 from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.protocols.shown import counted
 from murmura.swarm.mode import Progress
 
 SCHEMA_VERSION: Final = 1
@@ -130,8 +131,7 @@ def _company(node: Node) -> str:
     """Say how many peers there are, or since when there is none."""
     alone_s = node.life.alone_seconds
     if alone_s is None:
-        peers = node.life.snapshot.peers
-        return "1 peer" if peers == 1 else f"{peers} peers"
+        return counted(node.life.snapshot.peers, "peer")
     return f"alone since {utc_text(node.clock.unix_s() - alone_s)}"
 
 

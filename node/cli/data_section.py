@@ -10,7 +10,7 @@ from typing import Any, Final
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import DocumentsSpec, TextSpec, TurnsSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.protocols.shown import shown
+from murmura.protocols.shown import counted, shown
 from murmura.swarm.data.documents import Documents, read_documents
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.text import read_text
@@ -133,20 +133,16 @@ def documents_section(
 
 
 def comments_of(found: Documents, every_file: bool) -> Iterator[str]:
-    yield f"{_files(len(found.taken))} with {len(found.data):,} bytes of text"
+    yield f"{counted(len(found.taken), 'file')} with {len(found.data):,} bytes of text"
     if every_file:
         for item in found.taken:
             yield f"  {item.sha256[:16]} {item.bytes:>10,}  {shown(item.name)}"
     if found.unused:
-        yield f"{_files(found.unused)} not used: the text has reached bytes_max"
+        yield f"{counted(found.unused, 'file')} not used: the text has reached bytes_max"
     if found.left_out:
-        yield f"{_files(len(found.left_out))} skipped:"
+        yield f"{counted(len(found.left_out), 'file')} skipped:"
         listed = found.left_out if every_file else found.left_out[:LEFT_OUT_SHOWN]
         for left in listed:
             yield f"  {shown(left.name)} {shown(left.cause)}"
         if len(listed) < len(found.left_out):
             yield f"  and {len(found.left_out) - len(listed)} more; `murmura config data PATH --files` lists them all"
-
-
-def _files(count: int) -> str:
-    return f"{count:,} file" if count == 1 else f"{count:,} files"

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator
 from typing import Final
 
-from murmura.protocols.shown import shown
+from murmura.protocols.shown import counted, shown
 from murmura.swarm.corpus.split import Corpus
 from murmura.swarm.corpus.survey import Survey
 
@@ -20,24 +20,20 @@ def summary_of(found: Survey) -> Iterator[str]:
     if corpus.is_bytes:
         yield f"Training: {lengths.sum():,} bytes"
     else:
-        yield f"Training: {_sequences(len(lengths))} with {lengths.sum():,} tokens; context length {found.context:,}"
+        yield f"Training: {counted(len(lengths), 'sequence')} with {lengths.sum():,} tokens; context length {found.context:,}"
     yield f"Validation: {_validation(corpus)}"
     if corpus.duplicates:
-        yield f"Duplicates: {_sequences(corpus.duplicates)} left out, so that none is in both training and validation data"
+        yield f"Duplicates: {counted(corpus.duplicates, 'sequence')} left out, so that none is in both training and validation data"
     yield "Example, with the learned tokens in [[ ]]:"
     for line in _example(found).split("\n"):
         yield f"  | {shown(line.expandtabs(4))}"
-
-
-def _sequences(count: int) -> str:
-    return f"{count:,} sequence{'' if count == 1 else 's'}"
 
 
 def _validation(corpus: Corpus) -> str:
     lengths = corpus.validation["length"]
     if not len(lengths):
         return "none, so the run reports no validation loss and keeps no best model"
-    size = f"{lengths.sum():,} bytes" if corpus.is_bytes else _sequences(len(lengths))
+    size = f"{lengths.sum():,} bytes" if corpus.is_bytes else counted(len(lengths), "sequence")
     if corpus.given:
         return f"{size} from the dataset's own split"
     return f"{size}, sampled and never trained on (`murmura new PATH --validation 0` trains on all)"

@@ -6,6 +6,7 @@ import sys
 import time
 from typing import Final
 
+from murmura.protocols.shown import counted
 from murmura.swarm.learner.script import Company
 
 _EVERY_S: Final = 60.0
@@ -33,7 +34,9 @@ class ProgressLine:
             else "averaging is asynchronous"
         )
         _say(
-            f"{_count(company.friends)} connected, {when}" if company.friends else "no other peers"
+            f"{counted(company.friends, 'peer')} connected, {when}"
+            if company.friends
+            else "no other peers"
         )
 
     def ended(self, company: Company) -> None:
@@ -45,11 +48,9 @@ class ProgressLine:
                 f"left; our last {company.own_steps} steps were not averaged into the peers' models"
             )
         elif company.shared_with:
-            _say(f"left with the model that {_count(company.shared_with)} had in the last average")
-
-
-def _count(friends: int) -> str:
-    return "1 peer" if friends == 1 else f"{friends} peers"
+            _say(
+                f"left with the model that {counted(company.shared_with, 'peer')} had in the last average"
+            )
 
 
 def _say(text: str) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from murmura.protocols.shown import shown
+from murmura.protocols.shown import counted, shown
 
 _REASONS_MAX: Final = 20
 _SOURCES_MAX: Final = 3
@@ -18,10 +18,6 @@ def listed(names: Sequence[str], limit: int = 12) -> str:
     """Join the first names for a message, and count the rest."""
     more = f" and {len(names) - limit:,} more" if len(names) > limit else ""
     return shown(", ".join(name[:60] for name in names[:limit])) + more
-
-
-def _counted(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 @dataclass(slots=True)
@@ -97,12 +93,12 @@ class Report:
     def omissions(self) -> list[str]:
         """Describe the rows and files that were left out."""
         lines = [
-            f"{rows.count:,} of {_counted(self._rows, 'row')} left out: {reason} in {rows}"
+            f"{rows.count:,} of {counted(self._rows, 'row')} left out: {reason} in {rows}"
             for reason, rows in self._skipped.reasons.items()
         ]
         for reason, files in self._skipped_files.reasons.items():
             detail = f"{files} {reason}" if files.count == 1 else f"{files} (each {reason})"
-            lines.append(f"{_counted(files.count, 'file')} left out: {detail}")
+            lines.append(f"{counted(files.count, 'file')} left out: {detail}")
         return [shown(line) for line in lines]
 
     def lines(self) -> list[str]:
@@ -116,9 +112,9 @@ class Report:
                 " `murmura new PATH --prompt-column NAME --answer-column NAME`"
             )
         used = self._rows - self._skipped.total
-        lines.append(f"{used:,} of {_counted(self._rows, 'row')} used")
+        lines.append(f"{used:,} of {counted(self._rows, 'row')} used")
         lines += [
-            f"{_counted(rows.count, 'row')} changed: {what} in {rows}"
+            f"{counted(rows.count, 'row')} changed: {what} in {rows}"
             for what, rows in self._changed.reasons.items()
         ]
         lines += self.omissions()
