@@ -3,6 +3,9 @@
 What a peer does not send stays in its residual, which also takes the place of outer momentum. As in
 the authors' implementation (Templar), a value is averaged over the peers that sent it. It shows how
 a method keeps private state, and how means can have another encoding than proposals.
+
+One step is not in the paper: a peer also removes part of what the others sent from its residual.
+Their outer gradients resemble its own, so it would later repeat the same change and overshoot.
 """
 
 import numpy as np
@@ -21,6 +24,7 @@ BLOCK = 4096
 # The paper keeps 64 values and decays by 0.95, over thousands of rounds. These suit a hundred.
 KEPT = 80
 DECAY = 0.88
+OTHERS_SHARE = 0.5
 MEAN_BITS = 6
 
 
@@ -101,13 +105,14 @@ class SparseLoCo(murmura.OuterMethod):
     def __init__(self, spec, fragments, parameters):
         super().__init__(spec, fragments, parameters)
         self.residual = zeros_like(self.parameters)
-        self._gradients = {}
+        self._gradients, self._means = {}, {}
 
     def private(self):
         return {"residual": self.residual}
 
     def propose(self, fragment, gradient):
         self._gradients[fragment] = gradient
+        self._means.pop(fragment, None)
         proposal = torch.empty_like(gradient)
         for span in self.fragments.spans(fragment):
             proposal[span] = self.codec.rounded(self._with_residual(fragment, span))
@@ -124,13 +129,18 @@ class SparseLoCo(murmura.OuterMethod):
         return (shares @ rows).div_(senders).mul_(shares.norm())
 
     def settle(self, fragment, proposal):
+        mean = self._means.pop(fragment, None)  # None if we missed the end of the round
         for span in self.fragments.spans(fragment):
             unsent = self._with_residual(fragment, span).sub_(proposal[span])
+            if mean is not None:
+                unsent.sub_(mean[span] * (proposal[span] == 0), alpha=OTHERS_SHARE)
             self.fragments.scatter(unsent, fragment, self.residual, span)
         del self._gradients[fragment]
 
     def step(self, fragment, mean, *, last=False, rates=None):
         self.descend(fragment, mean, 1.0 if last else self.plain_rate(rates))
+        if fragment in self._gradients:
+            self._means[fragment] = mean
 
     def _with_residual(self, fragment, span):
         advance()  # tells the liveness check that a large model is making progress
