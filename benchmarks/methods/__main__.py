@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from benchmarks.methods import crowd, fine_tuning, one_byte
 from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
+from benchmarks.methods.journal import Journal
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed
 from murmura.node.host.limits import processor
 
@@ -56,6 +57,12 @@ def _options() -> argparse.Namespace:
         help="tune more, measure on three other seeds, and run every part",
     )
     parser.add_argument("--plots", type=Path, metavar="DIR", help="write methods.svg here")
+    parser.add_argument(
+        "--resume",
+        type=Path,
+        metavar="FILE",
+        help="record the comparison's trials here, and skip those already in it",
+    )
     parser.add_argument("--data", type=Path, default=SHAKESPEARE, help="a text of at least 1 MB")
     parser.add_argument("--tokens", type=int, default=500_000, help="of the comparison's runs")
     parser.add_argument("--steps", type=int, default=3200, help="of the run with Just One Byte")
@@ -72,7 +79,8 @@ def _options() -> argparse.Namespace:
 def _compare(options: argparse.Namespace) -> tuple[dict[str, Any], dict[str, bool]]:
     run = parsed(new_file(options.data, SMALL, tokens=options.tokens))
     with _pool() as pool:
-        return Comparison(pool, run, THOROUGH if options.all else QUICK).figures()
+        effort = THOROUGH if options.all else QUICK
+        return Comparison(pool, run, effort, Journal(options.resume)).figures()
 
 
 def _fine_tune(options: argparse.Namespace) -> tuple[dict[str, Any], dict[str, bool]]:

@@ -16,10 +16,11 @@ from concurrent.futures import Executor, Future
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
+from benchmarks.methods.journal import Journal
 from benchmarks.methods.trial import PLUGINS, Outcome, Tuning, train
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import single
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import RunSpec, TextSpec
 
 DEFAULT: Final = "diloco"
 METHODS: Final = (DEFAULT, "lion", *PLUGINS)
@@ -68,10 +69,15 @@ def time_to_reach(
 class Comparison:
     """Each run is trained once, in the pool. The methods here wait for them, from any thread."""
 
-    def __init__(self, pool: Executor, run: RunSpec, effort: Effort) -> None:
+    def __init__(
+        self, pool: Executor, run: RunSpec, effort: Effort, journal: Journal | None = None
+    ) -> None:
         self._pool, self._run, self._effort = pool, run, effort
-        self._runs: dict[tuple[Any, ...], Future[Outcome]] = {}
+        self._journal = journal or Journal()
+        self._runs: dict[str, Future[Outcome]] = {}
         self._lock = threading.Lock()
+        assert isinstance(run.data, TextSpec)
+        self._name = f"{run.data.sha256[:8]}x{run.training.steps}"
 
     def figures(self) -> tuple[dict[str, Any], dict[str, bool]]:
         """Return the figures, and whether each bound holds."""
@@ -162,7 +168,9 @@ class Comparison:
         return self._outcome("unlimited", DEFAULT, Tuning(), seed, _TARGET_LENGTH).loss
 
     def _outcome(self, link: str, method: str, tuning: Tuning, seed: int, length: float) -> Outcome:
-        key = link, method, tuning, seed, length
+        key = f"{self._name} {link} {method} {tuning} {seed=} {length=}"
+        if key in self._journal.earlier:
+            return self._journal.earlier[key]
         with self._lock:
             if is_new := key not in self._runs:
                 run = replace(self._run, seed=seed)
@@ -170,7 +178,8 @@ class Comparison:
                 self._runs[key] = self._pool.submit(train, run, method, LINKS[link], tuning)
         outcome = self._runs[key].result()
         if is_new:
-            print(f"{link} {method} {tuning} {seed=} {length=}: {outcome}", file=sys.stderr)
+            self._journal.record(key, outcome)
+            print(f"{key}: {outcome}", file=sys.stderr)
         return outcome
 
 
