@@ -2,11 +2,13 @@
 
 import math
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
 from benchmarks.methods import comparison
 from benchmarks.methods.comparison import METHODS, QUICK, THOROUGH, Comparison, time_to_reach
+from benchmarks.methods.journal import Journal
 from benchmarks.methods.plot import plot
 from benchmarks.methods.trial import Outcome
 from tests.attacks.small_run import small_run
@@ -46,3 +48,25 @@ def test_every_method_is_tuned_alike_and_the_default_gets_its_best_round_length(
     assert all(holds.values())
     plot(report, tmp_path / "plots" / "methods.svg")
     assert "<svg" in (tmp_path / "plots" / "methods.svg").read_text()
+
+
+def test_a_resumed_comparison_repeats_only_the_missing_trials(tmp_path, monkeypatch):
+    trials, path = [], tmp_path / "trials.jsonl"
+
+    def train(run, method, upload, tuning):
+        trials.append(method)
+        return outcome_at(run.training.steps / 160)
+
+    def figures(run):
+        trials.clear()
+        with ThreadPoolExecutor(1) as pool:
+            return Comparison(pool, run, QUICK, Journal(path)).figures()
+
+    monkeypatch.setattr(comparison, "train", train)
+    run = small_run(tmp_path)
+    first, count = figures(run), len(trials)
+    path.write_text(path.read_text()[:-5])
+    assert (figures(run), len(trials)) == (first, 1)
+    assert (figures(run), len(trials)) == (first, 0)
+    figures(replace(run, data=replace(run.data, sha256="0" * 64)))
+    assert len(trials) == count

@@ -2,6 +2,9 @@ import pytest
 import torch
 
 from benchmarks.methods.plugins import load_example
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.swarm.collective.layout import Fragments
+from murmura.swarm.hosting.flat import FlatLayout
 
 BLOCK, KEPT, TopK, SparseLoCo = map(
     load_example("sparseloco_method").get, ("BLOCK", "KEPT", "TopK", "SparseLoCo")
@@ -45,3 +48,15 @@ def test_a_value_is_averaged_over_its_senders():
 def test_a_light_member_does_not_get_a_full_weight_where_it_alone_sends():
     heavy, light = SparseLoCo.combine(None, list(torch.eye(2)), [0.95, 0.05])
     assert float(light / heavy) == pytest.approx(0.1)
+
+
+@pytest.mark.parametrize("has_mean", [True, False])
+def test_the_residual_loses_what_was_sent_and_part_of_what_others_sent(has_mean):
+    fragments = Fragments(FlatLayout({"weight": (BLOCK,)}), [["weight"]])
+    method, gradient = SparseLoCo(CollectiveSpec(), fragments, torch.zeros(BLOCK)), drawn(BLOCK)
+    proposal = method.propose(0, gradient)
+    if has_mean:  # otherwise the peer learns from a fetched state that its proposal counted
+        method.step(0, torch.ones(BLOCK))
+    method.settle(0, proposal)
+    expected = torch.where(proposal != 0, gradient - proposal, gradient - 0.5 * has_mean)
+    torch.testing.assert_close(method.residual, expected)
