@@ -36,15 +36,15 @@ def with_method(
     machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
     best = info.best_method(run, _NODES, machine)
     method, forecast = best.name, best.forecast
-    if forecast.active_nodes == 1:
+    if round(forecast.speedup, 1) <= 1:
         cause = "over so slow a link" if best.link_too_slow else "in so short a run"
         say(
-            f"Method: {method}. Warning: averaging would take longer than it saves {cause},"
-            " so one machine finishes sooner than several"
+            f"Method: {method}. Warning: averaging would take as long as it saves {cause},"
+            " so several machines finish no sooner than one"
         )
     else:
         default = info.scaling(run, _NODES, machine).speedup
-        why = "compression would not help" if method == "diloco" else f"{default:.1f}x with diloco"
+        why = "lion would not help" if method == "diloco" else f"{default:.1f}x with diloco"
         say(
             f"Method: {method}; {_NODES} CPUs like this one would be {forecast.speedup:.1f}x as fast as"
             f" one ({why}), and average about every {duration(max(1.0, forecast.round_seconds))}"

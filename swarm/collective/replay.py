@@ -159,6 +159,7 @@ class Replay:
             return None
         self._replayed[fragment] = replayed
         self.rounds_replayed += rounds
+        log.info("rounds replayed: fragment=%d rounds=%d peer=%s", fragment, rounds, wanted.peer)
         return await self._thread.run_own(lambda: outer.state(fragment, copy=False)), history
 
     async def _next_round(self, wanted: FetchState, history: History) -> PastRound | None:

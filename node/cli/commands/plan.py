@@ -152,14 +152,14 @@ def _scaling_lines(planned: Planned) -> Iterator[str]:
             f"{row.nodes:<12}{row.samples_per_second:>12,.1f}{row.speedup:>10.1f}x"
             f"{duration(row.seconds):>16}{row.round_seconds:>9.1f} s{row.local_batch:>13}"
         ) + (f"  ({idle} unused)" if idle else "")
-    if better := planned.better_method_scaling:
-        yield (
-            f'With method = "{planned.better_method}" in [collective], {better.nodes} machines'
-            f" would reach {better.speedup:.1f}x, in rounds of {better.round_seconds:.1f} s."
-        )
     if planned.useful_nodes == planned.scaling[-1].nodes:
         yield "More machines may still help: try a larger --nodes."
     elif planned.useful_nodes == 1:
         yield "This run is too short to share over such links: one machine is about as fast."
     else:
         yield f"More than {planned.useful_nodes} machines stop helping; a longer run can use more."
+    if better := planned.better_method_scaling:
+        yield (
+            f'With method = "{planned.better_method}" in [collective] instead, {better.nodes} machines'
+            f" would reach {better.speedup:.1f}x, in rounds of {better.round_seconds:.1f} s."
+        )
