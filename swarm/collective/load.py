@@ -19,7 +19,7 @@ _BYTES_PER_PARAMETER: Final = {
 """By codec: for a proposal sent to the shard's owner, and for the mean sent back."""
 _SIGN_BYTES: Final = 1 / 8 + 2 / 256
 _EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.99}
-"""Sample efficiency by method, as measured in docs/results.md."""
+"""Sample efficiency by method, without tuning (`benchmarks.methods`)."""
 _GAIN_MIN: Final = 1.1
 """Lion was measured on one small model, so it replaces the default only above this gain."""
 _ROUND_HOPS: Final = 9
