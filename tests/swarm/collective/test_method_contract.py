@@ -41,8 +41,6 @@ first_order = pytest.mark.parametrize("run", FIRST_ORDER, indirect=True)
 @pytest.fixture(params=[*FIRST_ORDER, "one_byte"])
 def run(request):
     table = replace(EARLIER.table, method=request.param, peers_to_start=3, early_share=0.25)
-    if request.param == "diloco":
-        table = replace(table, codec="e3m0")
     if table.is_zeroth_order:
         return replace(ONE_BYTE, table=table)
     return replace(EARLIER, table=table, model=replace(EARLIER.model, width=128))
@@ -76,11 +74,8 @@ def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(r
         await swarm.add({3: Machine()})
         await swarm.finish(swarm.nodes)
         assert len(first.peer.last_group) == 4
-        if (
-            first.holder.outer.codec or run.table.codec != "float32"
-        ):  # it caught up from the compressed means alone
-            assert resumed.peer.replay.rounds_replayed >= 3
-            assert STATE_SERVICE not in resumed.peer._caller.statistics().services
+        assert resumed.peer.replay.rounds_replayed >= 3
+        assert STATE_SERVICE not in resumed.peer._caller.statistics().services
         assert_one_model(swarm.nodes, learned(run))
 
     simulate(run, script)
