@@ -5,16 +5,19 @@ A node counts what it sees, and fills the gaps from other members' reports. Thre
 - What a member reports about itself never changes its accepted figure.
 - Reports cannot lower that figure, or raise it beyond the work that the run has room for.
 - Every figure has a position in the run, so work that is both seen and reported counts once.
+
+The figures describe the lineage that this node is on. Reports must come from the same lineage.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from murmura.protocols.contributions.report import REPORTED_MAX, Entry, Report, Samples
+from murmura.protocols.contributions.totals import Point, Points, Totals
 from murmura.protocols.ids import PeerID
 from murmura.protocols.names import name_problem
 from murmura.protocols.schema import Natural, Size
@@ -38,6 +41,8 @@ class Terms:
     phase: int = 0
     first_step: int = 0
     """The number of the amendment in force, and the step at which it took effect."""
+    continues: bool = False
+    """Members keep their own step under this amendment, instead of restarting at `first_step`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +57,15 @@ class LedgerState:
     rewound_steps: Natural = 0
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LedgerHistory:
+    """Earlier totals. They are stored apart, because earlier releases refuse unknown keys."""
+
+    phase: Natural = 0
+    own: Points = ()
+    accepted: Annotated[dict[PeerID, Points], Size(0, ENTRIES_MAX)] = field(default_factory=dict)
+
+
 class Ledger:
     """Ignores all work until it is opened."""
 
@@ -63,6 +77,12 @@ class Ledger:
         self._models: dict[PeerID, tuple[int, int]] = {}
         self._own_samples = 0.0
         self._own_step = self._step = self._rewound_steps = 0
+        self._totals: dict[PeerID, Totals] = defaultdict(Totals)
+        self._own_totals = Totals()
+        self._claims_dropped: set[PeerID] = set()
+        """Members whose unconfirmed work may have been discarded. Any report can restore it."""
+        self.switches = 0
+        self.on_switch: Callable[[], None] = lambda: None
 
     @property
     def is_open(self) -> bool:
@@ -73,17 +93,35 @@ class Ledger:
         assert self._terms is not None
         return self._terms
 
-    def open(self, terms: Terms, state: LedgerState) -> None:
+    def open(self, terms: Terms, state: LedgerState, history: LedgerHistory | None = None) -> None:
         """Resume from a stored state. Work that a rewind has discarded stays credited."""
         self._terms = terms
         self._entries = {entry.peer: entry for entry in state.entries}
         self._own_samples, self._own_step = state.own_samples, state.own_step
         self._step, self._rewound_steps = state.step, state.rewound_steps
-        if state.phase != terms.phase:
+        is_restart = state.phase != terms.phase and not terms.continues
+        if is_restart:
             self._rewound_steps += max(0, state.step - terms.first_step)
             self._step = self._own_step = terms.first_step
             for entry in state.entries:
                 self._update(entry.peer, joined=min(entry.joined, terms.first_step))
+        else:
+            for entry in state.entries:
+                if entry.phase == state.phase:
+                    self._update(entry.peer, phase=terms.phase)
+        if history is None or is_restart or history.phase != state.phase:
+            history = LedgerHistory()
+        self._own_totals = Totals(history.own)
+        self._own_totals.reset(Point(0 if is_restart else self._own_step, self._own_samples))
+        for peer, entry in self._entries.items():
+            self._totals[peer] = Totals(history.accepted.get(peer, ()))
+            self._totals[peer].reset(Point(self._step_in_phase(entry), entry.samples))
+
+    def history(self) -> LedgerHistory:
+        accepted = {peer: totals.points() for peer, totals in self._totals.items()}
+        return LedgerHistory(
+            phase=self.terms.phase, own=self._own_totals.points(), accepted=accepted
+        )
 
     def state(self) -> LedgerState:
         return LedgerState(
@@ -111,6 +149,35 @@ class Ledger:
         """Note the run's progress, which bounds what reports may add."""
         self._step = max(self._step, step)
 
+    def switch_lineage(self, *, parted_at: int, step: int) -> None:
+        """Remove the work that was discarded by adopting a state of another lineage.
+
+        Reports from that lineage then supply its work. Call this once the mode reports `step`.
+
+        Args:
+          parted_at: the last step that both lineages share, or a lower one.
+          step: the step of the adopted state.
+        """
+        if not self.is_open:
+            return
+        self._step, parted_at = step, min(parted_at, step)
+        own = self._own_totals.at(parted_at)
+        self._own_totals.reset(own)
+        self._own_samples, self._own_step = own.samples, min(self._own_step, parted_at)
+        for peer, entry in list(self._entries.items()):
+            if self._step_in_phase(entry) > parted_at:
+                kept = self._totals[peer].at(parted_at)
+                self._totals[peer].reset(kept)
+                self._update(peer, samples=kept.samples, step=kept.step)
+            self._update(peer, unconfirmed=0.0)
+            if entry.joined > parted_at and not self._entries[peer].samples:
+                del self._entries[peer]
+                self._totals.pop(peer, None)
+        self._claims_dropped = set(self._entries)
+        self._recent.clear()
+        self.switches += 1
+        self.on_switch()
+
     def rename(self, names: Mapping[PeerID, str]) -> None:
         """Take the names that members have given themselves."""
         for peer, name in names.items():
@@ -132,6 +199,7 @@ class Ledger:
                 count = min(count, (step - self._counted_until(peer)) * terms.batch)
             if peer == terms.me and step > self._own_step:
                 self._own_samples, self._own_step = self._own_samples + max(0, count), step
+                self._own_totals.add(step, max(0, count))
             if samples.keys() != {terms.me}:
                 self._credit(peer, step - 1, step, count)
 
@@ -149,13 +217,17 @@ class Ledger:
             self._credit(peer, since, step, (step - since) * self.terms.batch)
 
     def _counted_until(self, peer: PeerID) -> int:
-        entry = self._entries[peer]
-        return max(self.terms.first_step, entry.step if entry.phase == self.terms.phase else 0)
+        first = 0 if self.terms.continues else self.terms.first_step
+        return max(first, self._step_in_phase(self._entries[peer]))
+
+    def _step_in_phase(self, entry: Entry) -> int:
+        return entry.step if entry.phase == self.terms.phase else 0
 
     def _credit(self, peer: PeerID, since: int, step: int, samples: float) -> None:
         entry, phase = self._entries[peer], self.terms.phase
         if samples > 0 and (phase, step) > entry.position:
             self._update(peer, samples=entry.samples + samples, phase=phase, step=step)
+            self._totals[peer].add(step, samples)
             recent = self._recent.setdefault(peer, deque(maxlen=_RECENT_MAX))
             recent.append(((phase, since), samples))
 
@@ -187,12 +259,14 @@ class Ledger:
                 ours = self._entries[peer]
                 phase, step = max(ours.position, chosen[peer].position)
                 self._update(peer, samples=ours.samples + gain, phase=phase, step=step)
+                self._totals[peer].add(self._step_in_phase(chosen[peer]), gain)
         self.rename({sender: report.name for sender, report in reports.items()})
 
     def _merge_details(self, entry: Entry, *, first_hand: bool) -> None:
         ours = self._entries[entry.peer]
         is_new = ours == Entry(peer=entry.peer, joined=entry.joined)
-        if first_hand or is_new:
+        if first_hand or is_new or entry.peer in self._claims_dropped:
+            self._claims_dropped.discard(entry.peer)
             self._update(entry.peer, unconfirmed=entry.unconfirmed)
         self._update(entry.peer, joined=min(ours.joined, entry.joined))
         if is_new:

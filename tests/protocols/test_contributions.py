@@ -2,14 +2,16 @@
 
 import random
 from collections import Counter
+from dataclasses import replace
 
 import msgpack
 import pytest
 
 from murmura.protocols.collective.plan import Plan, Share, member_name
 from murmura.protocols.collective.planner import accepted_samples
-from murmura.protocols.contributions.ledger import Ledger, LedgerState, Terms
+from murmura.protocols.contributions.ledger import Ledger, LedgerHistory, LedgerState, Terms
 from murmura.protocols.contributions.report import REPORT_BYTES_MAX, REPORTED_MAX, Entry, Report
+from murmura.protocols.contributions.totals import POINTS_MAX, Totals
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import decode, encode
@@ -136,3 +138,80 @@ def test_the_largest_report_fits_a_frame_and_cannot_exclude_members():
     ledger.merge_untrusted({C: Report(entries=tuple(Entry(peer=peer) for peer in peers))})
     ledger.accept(1, {A: 6, B: 6})
     assert accepted(ledger) == {A: 6, B: 6}
+
+
+def play(ledgers, steps, work):
+    for step in steps:
+        for peer in work:
+            ledgers[peer].accept(step, work)
+
+
+def restarted(ledger, **terms):
+    stored = decode(LedgerHistory, unpack_untrusted(msgpack.packb(encode(ledger.history()))))
+    again = Ledger()
+    again.open(replace(ledger.terms, **terms), ledger.state(), stored)
+    return again
+
+
+def table(ledger):
+    return {entry.peer: (entry.samples, entry.unconfirmed) for entry in ledger.entries()}
+
+
+@pytest.mark.parametrize("stepping", ["shared", "parallel"])
+@pytest.mark.parametrize("last", [15, 90])
+@pytest.mark.parametrize("parted_at", [10, 4])
+def test_the_table_follows_the_surviving_lineage(stepping, last, parted_at):
+    ledgers = {peer: ledger_of(peer, stepping) for peer in PEERS}
+    play(ledgers, range(1, 11), dict.fromkeys(PEERS, 3))
+    play(ledgers, range(11, last + 1), {A: 8, B: 4})
+    play(ledgers, range(11, 41), {C: 6, D: 6})
+    ledger = restarted(ledgers[C])
+    ledger.switch_lineage(parted_at=parted_at, step=last)
+    ledger = restarted(ledger)
+    ledger.merge_untrusted({peer: report(ledgers[peer]) for peer in (A, B)})
+    assert table(ledger) == table(ledgers[A])
+    ledger.accept(last + 1, {A: 6, C: 6})
+    assert table(ledger)[C] == (36, 0)
+
+
+def test_training_alone_is_listed_only_on_the_surviving_lineage():
+    ledgers = {peer: ledger_of(peer) for peer in (A, B, C)}
+    play(ledgers, range(1, 11), {A: 6, B: 6})
+    play(ledgers, range(11, 101), {A: 12})
+    play(ledgers, range(11, 21), {B: 12})
+    play(ledgers, range(21, 31), {B: 6, C: 6})
+    ledgers[B].switch_lineage(parted_at=10, step=100)
+    ledgers[B].merge_untrusted({A: report(ledgers[A])})
+    ledgers[A].merge_untrusted({B: report(ledgers[B])})
+    assert table(ledgers[B]) == table(ledgers[A]) == {A: (60, 90 * 12), B: (60, 0)}
+
+
+def test_a_switch_keeps_the_work_from_before_a_rewind():
+    ledgers = {A: ledger_of(A), B: ledger_of(B)}
+    play(ledgers, range(1, 21), {A: 6, B: 6})
+    ledger = restarted(ledgers[A], phase=1, first_step=5)
+    ledger.accept(6, {A: 6, B: 6})
+    ledger.switch_lineage(parted_at=0, step=9)
+    assert table(ledger) == {A: (120, 0), B: (120, 0)}
+
+
+@pytest.mark.parametrize("stepping", ["shared", "parallel"])
+@pytest.mark.parametrize("first_step", [5, 50])
+def test_an_amendment_that_continues_keeps_the_members_own_step(stepping, first_step):
+    ledgers = {A: ledger_of(A, stepping), B: ledger_of(B, stepping)}
+    play(ledgers, range(1, 21), {A: 6, B: 6})
+    ledger = restarted(ledgers[A], phase=1, first_step=first_step, continues=True)
+    for step in (20, 21):  # the first is replayed
+        ledger.accept(step, {A: 6, B: 6})
+    assert table(ledger) == {A: (126, 0), B: (126, 0)}
+    assert ledger.state().rewound_steps == 0
+    ledger.switch_lineage(parted_at=10, step=60)
+    assert table(ledger) == {A: (60, 0), B: (60, 0)}
+
+
+def test_thinned_totals_are_close_lower_bounds():
+    totals = Totals()
+    for step in range(1, 1001):
+        totals.add(step, 1)
+    assert len(totals.points()) == POINTS_MAX
+    assert all(0 <= step - totals.at(step).samples <= (1000 - step) / 3 for step in range(1001))
