@@ -3,24 +3,39 @@
 from __future__ import annotations
 
 import logging
+from contextlib import aclosing
 from typing import Any, Final
 
 import trio
 
 from murmura.node.assembly.node import Node
 from murmura.node.errors import NodeError
-from murmura.node.history.contributions import read_ledger, unit_of, write_ledger
+from murmura.node.history.contributions import (
+    read_history,
+    read_ledger,
+    unit_of,
+    write_history,
+    write_ledger,
+)
 from murmura.node.modes import info_of
+from murmura.protocols.collective.messages import (
+    FragmentStatus,
+    PeerStatus,
+    StatusWanted,
+    decode_message_untrusted,
+    encode_message,
+)
 from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
 from murmura.protocols.ids import PeerID
+from murmura.protocols.replies import Hello
 from murmura.protocols.run.public import (
     CONTRIBUTIONS_REQUEST,
     STATUS_SERVICE,
     DetailedStatus,
     public_status_untrusted,
 )
-from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.calls import CALL_FAILURES, Caller
 
 log = logging.getLogger(__name__)
 
@@ -29,6 +44,8 @@ _SAVE_EVERY_S: Final = 10.0
 _ASK_EVERY_S: Final = 60.0
 _TIMEOUT_S: Final = 3.0
 _ASKED_MAX: Final = 3
+_COLLECTIVE: Final = "collective"
+"""The name of the mode and of its service."""
 
 
 def terms_of(node: Node) -> Terms:
@@ -51,6 +68,7 @@ class Crediting:
         self._node = node
         self._saved = LedgerState()
         self._problem: str | None = None
+        self._switched = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -58,7 +76,8 @@ class Crediting:
         await node.run_known.wait()
         if not node.ledger.is_open:  # not in a thread: training must find it open
             self._saved = read_ledger(node.membership.folder)
-            node.ledger.open(terms_of(node), self._saved)
+            node.ledger.open(terms_of(node), self._saved, read_history(node.membership.folder))
+        node.ledger.on_switch = self._note_switch
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_saving)
             nursery.start_soon(self._keep_asking)
@@ -73,9 +92,17 @@ class Crediting:
         report = self._node.contributions
         return summarize(report.entries, report.unit) | {"problem": self._problem}
 
+    def _note_switch(self) -> None:
+        """Members must not get the old table from a node that is on their lineage."""
+        self._publish_table()
+        self._switched.set()
+
     def _publish(self) -> None:
+        self._node.ledger.advance(self._node.progress().step or 0)
+        self._publish_table()
+
+    def _publish_table(self) -> None:
         node = self._node
-        node.ledger.advance(node.progress().step or 0)
         node.ledger.rename(node.names | {node.peer_id: node.config.name})
         node.contributions = Report(
             name=node.config.name,
@@ -86,7 +113,9 @@ class Crediting:
     async def _keep_saving(self) -> None:
         while True:
             try:
-                await trio.sleep(_SAVE_EVERY_S)
+                with trio.move_on_after(_SAVE_EVERY_S):
+                    await self._switched.wait()
+                self._switched = trio.Event()
             finally:  # also on shutdown
                 with trio.CancelScope(shield=True):
                     await self._save()
@@ -96,8 +125,10 @@ class Crediting:
         state = self._node.ledger.state()
         if state == self._saved:
             return
+        folder, history = self._node.membership.folder, self._node.ledger.history()
         try:
-            await trio.to_thread.run_sync(write_ledger, self._node.membership.folder, state)
+            await trio.to_thread.run_sync(write_history, folder, history)
+            await trio.to_thread.run_sync(write_ledger, folder, state)
         except NodeError as error:
             log.warning("contributions not saved: reason=%s", error.reason)
             self._problem = error.reason
@@ -105,12 +136,13 @@ class Crediting:
             self._saved, self._problem = state, None
 
     async def _keep_asking(self) -> None:
-        """Ask often after the membership changes or the run finishes, and then back off."""
+        """Ask often after the membership or the lineage changes or the run finishes, and then back off."""
         before, pause_s, due_s = None, _TICK_S, 0.0
         while True:
             await trio.sleep(_TICK_S)
             progress = self._node.progress()
-            if (now := (progress.in_run, progress.peers, progress.finished)) != before:
+            now = (progress.in_run, progress.peers, progress.finished, self._node.ledger.switches)
+            if now != before:
                 before, pause_s, due_s = now, _TICK_S, 0.0
             if progress.step is not None and trio.current_time() >= due_s:
                 await ask_members(self._node)
@@ -122,15 +154,62 @@ async def ask_members(node: Node) -> None:
     """Complete the ledger from the reports of a few members."""
     if not node.ledger.is_open:
         return
-    statuses = (member.service.status() for member in node.services.members)
+    statuses = [member.service.status() for member in node.services.members]
     listed = {row["peer_id"] for status in statuses for row in status.get("members", ())}
     members = sorted(listed - {str(node.peer_id)})
+    asked = [PeerID.from_text(m) for m in node.rng.sample(members, min(_ASKED_MAX, len(members)))]
+    switches = node.ledger.switches
+    if node.run.mode == _COLLECTIVE:
+        fragments = next((status["fragments"] for status in statuses if "fragments" in status), ())
+        asked = await _on_lineage(node, asked, fragments[0]["line"]) if fragments else []
     reports: dict[PeerID, Report] = {}
     async with trio.open_nursery() as nursery:
-        for member in node.rng.sample(members, min(_ASKED_MAX, len(members))):
-            nursery.start_soon(_ask, node, PeerID.from_text(member), reports)
-    node.ledger.advance(node.progress().step or 0)
-    node.ledger.merge_untrusted(reports)
+        for peer in asked:
+            nursery.start_soon(_ask, node, peer, reports)
+    if switches == node.ledger.switches:
+        node.ledger.advance(node.progress().step or 0)
+        node.ledger.merge_untrusted(reports)
+
+
+async def _on_lineage(node: Node, peers: list[PeerID], line: str) -> list[PeerID]:
+    """Return the peers whose state is ours or descends from it. Others may list discarded work.
+
+    Args:
+      line: the start of our lineage hash, in hexadecimal.
+    """
+    states: dict[PeerID, FragmentStatus] = {}
+    caller = Caller(  # a mode's services belong to the phase, and `node.caller` to the run
+        node.host,
+        hello=Hello(run=node.run.phase_id),
+        run_key=node.membership.run_key,
+        guard=node.guard,
+        rates=node.rates,
+        lulls=node.lulls,
+    )
+    async with aclosing(caller), trio.open_nursery() as nursery:
+        for peer in peers:
+            nursery.start_soon(_ask_state, caller, peer, states)
+    if states and node.progress().role == "standby":  # it does not keep its own state current
+        line = max(states.values(), key=lambda state: state.version).lines[0].hex()
+    return [
+        peer
+        for peer, state in states.items()
+        if any(known.hex().startswith(line) for known in state.lines)
+    ]
+
+
+async def _ask_state(caller: Caller, peer: PeerID, states: dict[PeerID, FragmentStatus]) -> None:
+    try:
+        answer = await caller.call(
+            peer, _COLLECTIVE, encode_message(StatusWanted()), deadline_s=_TIMEOUT_S
+        )
+        with caller.guard.blaming(peer):
+            status = decode_message_untrusted(answer.message)
+    except CALL_FAILURES as error:
+        log.debug("no lineage for a report of contributions: peer=%s reason=%s", peer, error)
+        return
+    if isinstance(status, PeerStatus) and status.fragments:
+        states[peer] = status.fragments[0]
 
 
 async def _ask(node: Node, peer: PeerID, reports: dict[PeerID, Report]) -> None:

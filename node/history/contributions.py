@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgpack
 
 from murmura.node.host.files import write_atomically
-from murmura.protocols.contributions.ledger import LedgerState
+from murmura.protocols.contributions.ledger import LedgerHistory, LedgerState
 from murmura.protocols.contributions.report import Unit
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -20,23 +20,38 @@ from murmura.protocols.schema import SchemaError, decode, encode
 log = logging.getLogger(__name__)
 
 LEDGER_FILE: Final = "contributions.msgpack"
+HISTORY_FILE: Final = "contributions-history.msgpack"
+
+_Stored = TypeVar("_Stored", LedgerState, LedgerHistory)
 
 
 def read_ledger(folder: Path) -> LedgerState:
     """Return the stored state, or an empty one: other members' reports restore a lost file."""
-    path = folder / LEDGER_FILE
+    return _read(folder / LEDGER_FILE, LedgerState)
+
+
+def read_history(folder: Path) -> LedgerHistory:
+    return _read(folder / HISTORY_FILE, LedgerHistory)
+
+
+def _read(path: Path, shape: type[_Stored]) -> _Stored:
     try:
-        return decode(LedgerState, unpack_untrusted(path.read_bytes()))
+        return decode(shape, unpack_untrusted(path.read_bytes()))
     except FileNotFoundError:
         pass
     except (OSError, RemoteProtocolError, SchemaError) as error:
         log.warning("contributions are unreadable: path=%s reason=%s", path, error)
-    return LedgerState()
+    return shape()
 
 
 def write_ledger(folder: Path, state: LedgerState) -> None:
     """Raises NodeError."""
     write_atomically(folder / LEDGER_FILE, msgpack.packb(encode(state)))
+
+
+def write_history(folder: Path, history: LedgerHistory) -> None:
+    """Raises NodeError."""
+    write_atomically(folder / HISTORY_FILE, msgpack.packb(encode(history)))
 
 
 def unit_of(run: RunSpec) -> Unit:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from murmura.node.assembly.crediting import Crediting
+from murmura.node.assembly.crediting import Crediting, ask_members
 from murmura.node.assembly.recording import Recording, history_of
 from murmura.node.cli.entry import run as cli
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
@@ -104,6 +104,28 @@ def test_a_latecomer_learns_who_trained(tmp_path):
         await until(second, finished)
         await trio.sleep(8)
         assert table_of(two) == table_of(one) == {"one": (0, 10 * 4 * 16)}
+
+    play(tmp_path, script)
+
+
+def test_a_report_from_another_lineage_is_ignored(tmp_path, monkeypatch):
+    write_run(tmp_path, "collective", steps=10)
+
+    async def script(world):
+        one, first = await start(world, "one")
+        await until(first, finished)
+        two, second = await start(world, "two", one)
+        await until(second, finished)
+        await trio.sleep(8)
+        two.ledger.switch_lineage(parted_at=0, step=10)
+        assert table_of(two) == {}
+        with monkeypatch.context() as patch:
+            forked = second.status() | {"fragments": [{"line": "ff" * 4}]}
+            patch.setattr(second, "status", lambda: forked)
+            await ask_members(two)
+            assert two.ledger.entries() == ()
+        await trio.sleep(8)
+        assert table_of(two) == table_of(one)
 
     play(tmp_path, script)
 
