@@ -256,7 +256,6 @@ class ExpertPlacing:
 
     def _found_false(self, peer: PeerID) -> None:
         """Its experts answer what they should not, or nothing: go on without it for a while, and take them over."""
-        log.warning("adopting the experts of a faulty host: peer=%s", peer)
         now_s = trio.current_time()
         self._peer.view.distrust(peer, now_s + DISTRUST_S)
         self._driver.feed(FoundFalse(now_s, peer))

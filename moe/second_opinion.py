@@ -122,8 +122,10 @@ class SecondOpinion:
         silence.last_s = now_s
         silence.calls += 1
         if silence.calls >= _CALLS_MIN and now_s - silence.since_s >= _WITHHELD_S:
-            log.warning("host keeps failing to serve an expert: expert=%s peer=%s", uid, host)
-            self._find_false(host)
+            log.warning(
+                "adopting the experts of an unresponsive host: expert=%s peer=%s", uid, host
+            )
+            self._found_false(host)  # not counted: it may only be slow
             return
         self._silences[uid, host] = silence
         if len(self._silences) > _SILENCES_MAX:
@@ -176,6 +178,7 @@ class SecondOpinion:
             self._strikes[host] = strikes
 
     def _find_false(self, host: PeerID) -> None:
+        log.warning("adopting the experts of a faulty host: peer=%s", host)
         self.found += 1
         self._found_false(host)
 

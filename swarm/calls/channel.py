@@ -45,6 +45,10 @@ _unused: Final[dict[int, list[memoryview]]] = {}
 """Memory given back by `recycle`, by size."""
 
 
+class SlowPeerError(StreamClosedError):
+    """The peer fell below the pace, so the stream is given up. This is not a protocol violation."""
+
+
 @dataclass(frozen=True, slots=True)
 class FrameHead:
     """A frame whose body has not been read yet, so that its size can be weighed first."""
@@ -115,7 +119,7 @@ class Channel:
 
         Raises:
           StreamClosedError: not all of it was taken, so the peer cannot have the whole frame.
-          RemoteProtocolError: the peer reads too slowly.
+          SlowPeerError: the peer reads too slowly.
         """
         for tensor in tensors:
             if tensor.data.nbytes != tensor.spec.byte_count:
@@ -248,14 +252,14 @@ class Channel:
 
     @contextmanager
     def _paced(self, byte_count: int, complaint: str) -> Iterator[None]:
-        """Blame the peer when `byte_count` bytes take longer than the pace allows."""
+        """Raise SlowPeerError when `byte_count` bytes take longer than the pace allows."""
         if self._pace.grace_s == math.inf:  # a cancel scope costs as much as a small system call
             yield
             return
         with trio.move_on_after(self._pace.seconds_for(byte_count)) as scope:
             yield
         if scope.cancelled_caught:
-            raise RemoteProtocolError(f"{complaint} within the time allowed", self.peer)
+            raise SlowPeerError(f"{complaint} within the time allowed")
 
 
 def allocate(byte_count: int) -> memoryview:

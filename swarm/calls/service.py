@@ -18,7 +18,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host, Stream, StreamClosedError
 from murmura.protocols.replies import ErrorReply, Hello, Welcome
 from murmura.protocols.schema import encode
-from murmura.swarm.calls.channel import Channel, FrameHead
+from murmura.swarm.calls.channel import Channel, FrameHead, SlowPeerError
 from murmura.swarm.calls.guard import Admission, Guard, OverBudgetError, Pace, Pool
 from murmura.swarm.calls.messages import Answer, Incoming, Refusal
 from murmura.swarm.calls.rates import UNLIMITED, Rates
@@ -34,6 +34,9 @@ LINGER_S: Final = 2.0
 STRANGER_S: Final = 10.0
 """How long an unauthenticated stream is served: enough for one or two requests."""
 _TOO_MANY: Final = ErrorReply(code="busy", reason="too many streams", retry_after_s=1.0)
+_IDLE: Final = ErrorReply(
+    code="busy", reason="a stream was opened but stayed idle", retry_after_s=1.0
+)
 
 AnswerRequest: TypeAlias = Callable[[Incoming], Awaitable[Answer]]
 """May raise Refusal (an ERROR with its code) or RemoteProtocolError ("bad-request", counted against the peer)."""
@@ -98,6 +101,7 @@ class Service:
         self._idle_s_max = idle_s_max
         self._traffic = Traffic()
         self._streams_open = 0
+        self._timeouts = 0
 
     async def start(self) -> None:
         """Begin to serve. The Host keeps serving until it closes; to leave earlier, refuse in `accept` and `answer`."""
@@ -139,6 +143,8 @@ class Service:
             with trio.move_on_after(until_s):
                 while hello is not None and await self._serve_request(channel, hello):
                     pass
+        except SlowPeerError as error:  # in the middle of a frame, where no reply is possible
+            self._note_timeout(channel.peer, str(error))
         except StreamClosedError:
             log.debug("stream ended: peer=%s service=%s", channel.peer, self._name)
             if not channel.relayed:
@@ -147,6 +153,18 @@ class Service:
             self._guard.fault(channel.peer, error)
             return ErrorReply(code="bad-request", reason=error.reason[:500])
         return None
+
+    def _note_timeout(self, peer: PeerID, reason: str) -> None:
+        """A slow peer loses its stream, but has no fault: it may be starting, or on a poor link."""
+        self._timeouts += 1
+        if self._timeouts & (self._timeouts - 1) == 0:  # powers of two
+            log.info(
+                "streams timed out: service=%s count=%d last_peer=%s last_reason=%s",
+                self._name,
+                self._timeouts,
+                peer,
+                reason,
+            )
 
     async def _greet(self, channel: Channel, admission: Admission) -> Hello | None:
         """Read the HELLO and answer it; None when the stream was refused."""
@@ -157,7 +175,9 @@ class Service:
         with trio.move_on_after(seconds) as scope:
             head = await channel.receive_head(lambda: HELLO_LIMITS)
         if scope.cancelled_caught:
-            raise RemoteProtocolError("a stream was opened but stayed idle", channel.peer)
+            self._note_timeout(channel.peer, _IDLE.reason)
+            await self._hang_up(channel, _IDLE)
+            return None
         if head.kind is not FrameKind.HELLO or head.prefix.body_bytes:
             raise RemoteProtocolError(
                 f"a {head.kind.name} frame where a HELLO was due", channel.peer
@@ -241,7 +261,7 @@ class Service:
 
     async def _turn_away(self, channel: Channel) -> None:
         """Refuse a stream over the limit at once: lingering with a thousand of them is what the limit prevents."""
-        with trio.move_on_after(0.1), suppress(StreamClosedError, RemoteProtocolError):
+        with trio.move_on_after(0.1), suppress(StreamClosedError):
             await channel.send(FrameKind.ERROR, encode(_TOO_MANY))
         await channel.aclose()
 
@@ -251,6 +271,6 @@ class Service:
             try:
                 await channel.send(FrameKind.ERROR, encode(reply))
                 await channel.discard_rest()
-            except (StreamClosedError, RemoteProtocolError):
+            except StreamClosedError:
                 log.debug("peer disconnected before the reply: peer=%s", channel.peer)
         await channel.aclose()

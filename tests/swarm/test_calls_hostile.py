@@ -180,7 +180,7 @@ def test_one_byte_a_second_is_too_slow_for_a_header() -> None:
             with pytest.raises(StreamClosedError):
                 await drip(stream, HELLO * 100)
             assert trio.current_time() - began_s < 2 * Pace().grace_s
-            assert list(pair.guard.faults()) == [pair.here.peer_id]
+            assert pair.guard.faults() == {}
 
     run(main)
 
@@ -199,7 +199,7 @@ def test_one_byte_a_second_is_too_slow_for_a_body() -> None:
                 await drip(stream, bytes(10_000))
             assert trio.current_time() - began_s < Pace().seconds_for(1 << 20) + 5.0
             assert pair.guard.bytes_held == 0
-            assert list(pair.guard.faults()) == [pair.here.peer_id]
+            assert pair.guard.faults() == {}
 
     run(main)
 
@@ -209,7 +209,10 @@ def test_a_stream_that_says_nothing_is_closed() -> None:
         async with two_nodes() as pair:
             await pair.serve(echo)
             stream = await pair.open_raw()
-            assert b"stayed idle" in await receive_all(stream)
+            said = await receive_all(stream)
+            assert b"stayed idle" in said
+            assert b"busy" in said
+            assert pair.guard.faults() == {}
             assert pair.guard.streams_open == 0
 
     run(main)
@@ -240,7 +243,7 @@ def test_a_peer_that_does_not_read_its_answer_is_hung_up_on() -> None:
             await channel.send(FrameKind.REQUEST, None)
             await trio.sleep(Pace().seconds_for(1 << 20) + 5.0)
             assert service.statistics().streams_open == 0
-            assert list(pair.guard.faults()) == [pair.here.peer_id]
+            assert pair.guard.faults() == {}
 
     run(main)
 
