@@ -1,7 +1,8 @@
 """The interface of outer methods: what a peer sends in a round, and what the mean does to the shared state.
 
-Shared state is float32 on the CPU and changes elementwise, so that peers that take the same means
-have the same bits. All methods run on the compute thread, on one fragment at a time.
+Shared state is float32 on the CPU and changes by exactly rounded operations (`swarm.hosting.exact`),
+so that peers that take the same means have the same bits on any CPU. All methods run on the compute
+thread, on one fragment at a time.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from murmura.swarm.collective.layout import Fragments as Fragments
 from murmura.swarm.collective.layout import Layout as Layout
 from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.exact import multiply_add
 from murmura.swarm.hosting.flat import zeros_like
 
 
@@ -39,9 +40,9 @@ class Outer(OuterMethod):
             momentum = ahead = block = mean[span]
             if decay:  # each further vector is new memory, which costs more than the sum
                 momentum = read(self.momentum, fragment, span).mul(decay).add_(block)
-                ahead = block if last else block.add(momentum, alpha=decay)  # Nesterov's
+                ahead = block if last else multiply_add(block, momentum, decay)  # Nesterov's
             before = read(self.parameters, fragment, span)
-            parameters = before.sub(ahead, alpha=rate)
+            parameters = multiply_add(before, ahead, -rate)
             if self._statistics is not None:
                 plain = read(self._statistics, fragment, span)
                 parameters = torch.where(plain, before - block, parameters)

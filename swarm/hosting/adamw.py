@@ -9,6 +9,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.exact import multiply_add, power, sqrt
 from murmura.swarm.hosting.flat import spans, zeros_like
 
 
@@ -49,10 +50,12 @@ def adamw_step(
     rate: float,
     step: int,
 ) -> None:
-    """Update one span of the parameters and of both moments in place."""
-    exp_avg.lerp_(gradient, 1.0 - spec.beta1)
-    exp_avg_sq.mul_(spec.beta2).addcmul_(gradient, gradient, value=1.0 - spec.beta2)
+    """Update one span of the parameters and of both moments in place, with the same bits on any CPU."""
+    scratch = gradient - exp_avg
+    multiply_add(exp_avg, scratch, 1.0 - spec.beta1, out=exp_avg)
+    torch.mul(gradient, 1.0 - spec.beta2, out=scratch)
+    multiply_add(exp_avg_sq.mul_(spec.beta2), scratch, gradient, out=exp_avg_sq)
     parameters[: max(0, decayed)].mul_(1.0 - rate * spec.weight_decay)
-    root_correction = math.sqrt(1.0 - spec.beta2 ** (step + 1))
-    denominator = exp_avg_sq.sqrt().div_(root_correction).add_(spec.eps)
-    parameters.addcdiv_(exp_avg, denominator, value=-rate / (1.0 - spec.beta1 ** (step + 1)))
+    root_correction = math.sqrt(1.0 - power(spec.beta2, step + 1))
+    denominator = sqrt(exp_avg_sq, out=scratch).div_(root_correction).add_(spec.eps)
+    parameters.addcdiv_(exp_avg, denominator, value=-rate / (1.0 - power(spec.beta1, step + 1)))

@@ -15,6 +15,7 @@ from torch import Tensor
 
 from murmura.protocols.run import AdamWSpec
 from murmura.swarm.hosting.adamw import adamw_step
+from murmura.swarm.hosting.exact import sqrt
 from murmura.swarm.hosting.flat import spans, zeros_like
 
 _BLOCK: Final = 64
@@ -50,7 +51,7 @@ class FlatAdamW8:
                 step=step,
             )
             self._first.write(span, first, dither)
-            self._second.write(span, second.sqrt_(), dither)
+            self._second.write(span, sqrt(second), dither)
 
 
 class _Moment:
@@ -71,9 +72,9 @@ class _Moment:
         scales = self._scales_of(span).copy_(sizes.amax(dim=1, keepdim=True))
         sizes.div_(scales.clamp(min=torch.finfo(sizes.dtype).tiny)).mul_(self._high**4)
         # The dither is a share of the gap between two codes' values, so that it adds no bias.
-        below = sizes.sqrt().sqrt_().floor_()
+        below = sqrt(sqrt(sizes)).floor_()
         gaps = (below + 1).square_().square_().sub_(below.square_().square_())
-        codes = sizes.add_(gaps.mul_(dither)).sqrt_().sqrt_().floor_().clamp_(self._low, self._high)
+        codes = sqrt(sqrt(sizes.add_(gaps.mul_(dither)))).floor_().clamp_(self._low, self._high)
         self.codes[span] = codes.view(-1)[: len(values)].copysign_(values)
 
     def _scales_of(self, span: slice) -> Tensor:

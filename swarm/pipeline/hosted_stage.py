@@ -29,7 +29,7 @@ from murmura.swarm.hosting.device import find_device, precision, release_cache, 
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.hosting.schedule import exact_cos, learning_rate
 from murmura.swarm.learner.batch import sequence_losses
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.registry import build_stage
@@ -257,5 +257,5 @@ class HostedStage(HostedModule):
         if step != self.version:
             raise LocalProtocolError(f"step {step} cannot follow version {self.version}")
         pipeline = pipeline_of(self.run)
-        rate = learning_rate(pipeline.optimizer, step=step, steps=pipeline.steps)
+        rate = learning_rate(pipeline.optimizer, step=step, steps=pipeline.steps, cos=exact_cos)
         self.apply(mean_gradient if clip_scale == 1.0 else mean_gradient * clip_scale, rate=rate)
