@@ -6,9 +6,15 @@ from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.moe.settings import COSINE_WIDTH, MoeSpec
-from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec
+from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models.footprint import Activations, Savings, buffer_bytes, whole
+from murmura.swarm.models.footprint import (
+    Activations,
+    Savings,
+    buffer_bytes,
+    optimizer_vectors,
+    whole,
+)
 
 _VOCABULARY: Final = 256
 _DEVICE_VECTORS: Final = 2
@@ -23,7 +29,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     model, spec = run.model, run.settings(MoeSpec)
     if not isinstance(model, ByteTransformerSpec):
         return ()
-    moments = 2 if isinstance(run.optimizer, AdamWSpec) else 1
+    moments = optimizer_vectors(run.optimizer)
     size = DTYPE_BYTES[model.dtype]
     trunk, expert = trunk_parameters(model, spec), expert_parameters(model, spec)
     count = sum(map(len, spec.grids(model.layers)))
@@ -36,12 +42,12 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
         return Forecast(
             name,
             parameters,
-            memory_bytes=(vectors + moments) * vector,
-            device_bytes=(_DEVICE_VECTORS + moments) * vector,
+            memory_bytes=int((vectors + moments) * vector),
+            device_bytes=int((_DEVICE_VECTORS + moments) * vector),
             host_bytes=(vectors - _DEVICE_VECTORS) * vector,
             activation_bytes_max=layers * per_layer,
             # The trunk computes a whole batch at once.
-            trainer_bytes=(_TRUNK_VECTORS + moments) * trunk * size
+            trainer_bytes=int((_TRUNK_VECTORS + moments) * trunk * size)
             + buffer_bytes(model)
             + Activations.of(model, whole(model)).size(
                 run.training.batch * model.context, Savings()
