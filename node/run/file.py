@@ -17,6 +17,7 @@ from murmura.node.host.meant import settled
 from murmura.node.host.paths import KEPT_RUN, Paths
 from murmura.node.host.toml_file import read_toml_file
 from murmura.node.modes import info_of
+from murmura.node.run.ineffective import ineffective_settings
 from murmura.node.run.mistakes import explained
 from murmura.protocols import run as run_specs
 from murmura.protocols.errors import RemoteProtocolError
@@ -129,7 +130,7 @@ def _as_read_before(run: RunSpec, data: dict[str, Any]) -> RunSpec:
 def doubts(run: RunSpec) -> list[str]:
     """Say what is allowed in a run, and hardly meant."""
     rates, steps = run.optimizer, run.training.steps
-    found = []
+    found = ineffective_settings(run)
     if rates.warmup_steps >= steps:
         found.append(
             f"optimizer.warmup_steps ({rates.warmup_steps}) is not below training.steps ({steps}): the learning rate only rises"

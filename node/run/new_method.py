@@ -53,4 +53,4 @@ def with_method(
     if method == "diloco":
         return text
     line = f'method = "{method}"       # for {upload_bytes_s * 8 / 1e6:g} Mbit/s of upload'
-    return re.sub(r"(?m)^codec = .*$", line, text)
+    return re.sub(r"(?m)^codec = .*\naggregate = .*$", line, text)

@@ -40,6 +40,7 @@ from murmura.node.script.optimizer import (
     with_shared_budget,
 )
 from murmura.node.script.progress import ProgressLine
+from murmura.node.script.ranks import check_single_rank, watch_ranks
 from murmura.node.script.schedule import SeekableSchedule, is_step_based
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, ScriptModelSpec
@@ -91,8 +92,8 @@ def attach(
       optimizer: Any `torch.optim` optimizer except LBFGS, or a wrapper such as Accelerate's.
       swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and
         prints its invite.
-      model: The model being optimized, which may be compiled or wrapped. Parameter names and shapes
-        must match on all peers; dtypes may differ.
+      model: The model being optimized, which may be compiled or wrapped, but not shared with other
+        ranks by DDP or FSDP. Parameter names and shapes must match on all peers; dtypes may differ.
       strategy: The averaging strategy. Defaults to the run's strategy, or DiLoCo for a new run.
       steps: Length of a new run, or `None` for no limit. After the last step, all peers have the
         same model, `finished` is true, and further steps are local.
@@ -121,6 +122,7 @@ def attach(
             raise ConfigError("steps and total_steps are mutually exclusive")
         new_strategy, steps = with_shared_budget(strategy, total_steps), total_steps
     optimizer = innermost(optimizer)
+    check_single_rank(optimizer)
     before = _of_optimizer.get(optimizer)
     if before is not None and before.is_here:
         if swarm_or_invite in (None, "", before.asked):
@@ -203,6 +205,7 @@ class Attachment:
             self._make_mode, on_end=self._thread.end, while_leaving=self._thread.serve_leaving
         )
         self._hooks = (
+            watch_ranks(optimizer),
             optimizer.register_step_pre_hook(lambda *_: self._seek_schedule()),
             optimizer.register_step_post_hook(self._stepped),
         )

@@ -11,6 +11,7 @@ Example:
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final, Protocol, TypeAlias
@@ -18,7 +19,9 @@ from typing import Any, Final, Protocol, TypeAlias
 import torch
 
 from murmura.node.errors import ConfigError, NodeError
+from murmura.node.run.ineffective import ineffective_settings
 from murmura.node.script.join import Swarm
+from murmura.node.script.ranks import check_single_rank, watch_ranks
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec, ScriptDataSpec, ScriptModelSpec, SgdSpec, TrainingSpec
@@ -42,6 +45,8 @@ from murmura.swarm.learner.script import (
 )
 from murmura.swarm.learner.unshared import UnsharedState
 from murmura.swarm.mode import Mode, RunContext
+
+log = logging.getLogger(__name__)
 
 Strategy: TypeAlias = GossipSpec | CollectiveSpec
 
@@ -143,7 +148,10 @@ def with_shared_budget(strategy: Strategy | None, total_steps: int) -> Collectiv
 
 
 def check_strategy(strategy: Strategy | None, run: RunSpec) -> None:
-    """Raise ConfigError if a script asks for a different strategy than the run's, or lacks its method."""
+    """Raise ConfigError if a script asks for a different strategy than the run's, or lacks its method.
+
+    Logs a warning for each setting that has no effect.
+    """
     accepted = [None, run.table]
     if isinstance(run.table, CollectiveSpec):
         accepted.append(replace(run.table, recipe=""))  # `total_steps` adds the recipe
@@ -155,6 +163,8 @@ def check_strategy(strategy: Strategy | None, run: RunSpec) -> None:
         raise ConfigError(
             "this strategy is not the run's", "omit `strategy`: the run defines how peers average"
         )
+    for warning in ineffective_settings(run):
+        log.warning("%s", warning)
 
 
 def _together(steps: int | None) -> CollectiveSpec:
@@ -186,7 +196,8 @@ class Optimizer(torch.optim.Optimizer):
         buffers and settings are reported, as with `murmura.attach`.
 
     Raises:
-      NodeError: If the run uses a different model, mode or strategy.
+      NodeError: If the run uses a different model, mode or strategy, or if several ranks train the
+        model with DDP or FSDP.
     """
 
     def __init__(
@@ -197,10 +208,12 @@ class Optimizer(torch.optim.Optimizer):
         strategy: Strategy | None = None,
         model: torch.nn.Module | None = None,
     ) -> None:
+        check_single_rank(optimizer)
         _check(swarm, optimizer, strategy)
         self._optimizer = optimizer
         # What torch does for an optimizer that was pickled: hooks of its own, and no parameters to take.
         self.__setstate__({"defaults": optimizer.defaults})
+        watch_ranks(self)
         learner = self._learner = ScriptLearner(optimizer)
         self._thread = ScriptThread(open_model=learner.copy_in, close_model=learner.write_back)
         self._monitor: ConsistencyMonitor | None = None

@@ -85,7 +85,8 @@ class CollectiveSpec:
     trains all steps with the settings above."""
     method: Annotated[str, Size(1, 64)] = "diloco"
     """The outer method: `diloco`, `lion`, `one_byte`, or an installed one. `lion` and `one_byte` have
-    their own compression and outer step, so `codec`, `outer_rate` and `outer_momentum` do not apply."""
+    their own compression and outer step, so `codec`, `aggregate`, `outer_rate` and `outer_momentum`
+    do not apply."""
 
     def __post_init__(self) -> None:
         for item in fields(self):

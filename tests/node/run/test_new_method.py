@@ -20,7 +20,7 @@ def test_only_a_slow_link_changes_the_method(tmp_path, monkeypatch, mbit, method
     monkeypatch.setattr("murmura.node.run.creating.cores_available", lambda: 4)
     text = new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000, upload=mbit * 1e6 / 8)
     assert parsed(text).table.method == method
-    assert ("codec =" in text) == (method == "diloco")
+    assert ("codec =" in text) == ("aggregate =" in text) == (method == "diloco")
 
 
 @pytest.mark.parametrize(
