@@ -7,16 +7,27 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from murmura.node.amendments.continuing import (
+    CANNOT_CONTINUE,
+    check_collective,
+    check_end,
+    check_gathered,
+    check_members_end,
+    pipeline_hosts,
+    training,
+)
 from murmura.node.amendments.store import Store
 from murmura.node.amendments.text import stage_own_text
-from murmura.node.amendments.weights import Daemon, Rewind, capture
+from murmura.node.amendments.weights import Daemon, Rewind, capture, capture_any
 from murmura.node.errors import ConfigError
 from murmura.node.run.membership import kept_addresses
-from murmura.protocols.amendments.amendment import Access, Amendment, Phase
+from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase
 from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.pipeline.info import MODE as PIPELINE
 from murmura.swarm.state.start import parameters_file
 
 
@@ -65,6 +76,7 @@ class Drafter:
     Args:
       daemon: None if the node is stopped.
       members: the peers that this node knows to take part.
+      standings: this node's, and those of the members that it can reach.
     """
 
     store: Store
@@ -73,18 +85,22 @@ class Drafter:
     me: PeerID
     members: frozenset[PeerID]
     say: Callable[[str], None]
+    standings: tuple[Standing, ...] = ()
 
     def draft(self, request: Request) -> Amendment:
+        access, phase, continues = self._access(request), self._phase(request), False
+        if phase is not None and self.chain.run.shares_steps:
+            phase, continues = self._with_start(phase, request.rewind)
         amendment = Amendment(
             previous=self.chain.rank.digest,
             owner=request.owner or self.chain.owner,
             author=self.me,
-            access=self._access(request),
-            phase=self._phase(request),
+            access=access,
+            phase=phase,
         )
         if not (summary := "; ".join(self._changes(amendment, request))):
             raise ConfigError("the run has these settings already")
-        return replace(amendment, summary=summary[:400])
+        return replace(amendment, summary=(CONTINUE * continues + summary)[:400])
 
     def _access(self, request: Request) -> Access:
         if self.me in (*request.ban, *request.disallow):
@@ -125,28 +141,68 @@ class Drafter:
         if phase == old and request.rewind is None:
             return None
         replace(phase, step=0 if run.shares_steps else None, weights="").applied_to(chain.original)
-        return self._with_start(phase, request.rewind) if run.shares_steps else phase
+        return phase
 
-    def _with_start(self, phase: Phase, rewind: Rewind) -> Phase:
-        if rewind is None and self.chain.phases != self.store.active().phases:
-            return phase  # the previous amendment has not taken effect, so its start still holds
-        step, weights = capture(self.store, self.daemon, rewind)
-        if step >= phase.steps:
+    def _with_start(self, phase: Phase, rewind: Rewind) -> tuple[Phase, bool]:
+        """Add the start for nodes without a state. Also tell whether the others keep theirs."""
+        if rewind is not None:
+            return self._starting_at(phase, *capture(self.store, self.daemon, rewind)), False
+        phase = replace(phase, step=phase.step or 0)
+        check_members_end(self.chain.run, self.standings, phase.steps)
+        if self.chain.run.mode == PIPELINE:
+            return self._pipeline_start(phase)
+        return self._collective_start(phase), True
+
+    def _collective_start(self, phase: Phase) -> Phase:
+        run = self.chain.run
+        step, weights = (0, "") if self._awaits_restart else capture_any(self.store, self.daemon)
+        if step > (phase.step or 0):
+            phase = self._starting_at(phase, step, weights)
+        step = phase.step or 0
+        check_end(step, phase.steps)
+        if step < run.first_step:
             raise ConfigError(
-                f"the run would continue from step {step}, but it ends at step {phase.steps}",
-                "extend it as well, for example with `murmura amend --steps +100`",
+                "this node has no model of the run yet", "amend on a node that trains"
             )
-        may_be_behind = step < self.chain.run.training.steps
-        if (
-            self.daemon is None
-            and rewind is None
-            and may_be_behind
-            and kept_addresses(self.store.folder)
-        ):
+        may_be_behind = step < run.training.steps and not self._awaits_restart
+        if self.daemon is None and may_be_behind and kept_addresses(self.store.folder):
             raise ConfigError(
                 f"this node stopped at step {step}, and other members may have continued",
                 f"start it with `murmura run` first, or discard their work with `murmura amend --rewind {step}`",
             )
+        check_collective(run, self.standings, self.me, step)
+        return phase
+
+    def _pipeline_start(self, phase: Phase) -> tuple[Phase, bool]:
+        """A pipeline that continues keeps its start, the one step at which stages need no transfer."""
+        run = self.chain.run
+        have_restarted = (one for one in training(run, self.standings) if one.origin is not None)
+        if self._awaits_restart and not any(have_restarted):
+            return phase, False
+        hosts = pipeline_hosts(run, self.standings)
+        unable = [one.peer for one in hosts if not one.keeps_state]
+        if not unable and any((one.step or 0) > run.first_step for one in hosts):
+            return phase, True
+        if self._awaits_restart:
+            raise ConfigError(
+                "the previous amendment has not taken effect on this node", "try again in a moment"
+            )
+        phase = self._starting_at(phase, *capture(self.store, self.daemon, None))
+        check_gathered(run, self.standings, phase.step or 0)
+        if unable:
+            self.say(
+                f"Member {unable[0].short} {CANNOT_CONTINUE}, so all stages restart from step"
+                f" {phase.step} with a new optimizer state."
+            )
+        return phase, False
+
+    @property
+    def _awaits_restart(self) -> bool:
+        """An earlier amendment discards this node's state, and has not taken effect here."""
+        return self.chain.origin != self.store.active().origin
+
+    def _starting_at(self, phase: Phase, step: int, weights: str) -> Phase:
+        check_end(step, phase.steps)
         size = parameters_file(self.store.folder, weights).stat().st_size if weights else 0
         return replace(phase, step=step, weights=weights, weights_bytes=size)
 

@@ -4,7 +4,7 @@ amendments/chain.msgpack    the newest chain
 amendments/active.msgpack   the chain whose phase the checkpoints belong to
 amendments/next.msgpack     a phase that is ready; the next start enters it
 amendments/HASH.*           the parameters and the text of a phase
-earlier/N-DIGEST/           the checkpoints of previous phases
+earlier/N-DIGEST/           the checkpoints that a restart has replaced
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class Store:
         best, _ = scan_best(checkpoints, run.run_id)
         stale = [c for part, c in best.items() if until is None or part.validation.step > until]
         moved = [file for c in stale for file in (c.file, c.manifest_file)]
-        if run.shares_steps:
+        if new.origin != old.origin:
             moved += [path for path in checkpoints.glob("*") if path.name not in (BEST, HISTORY)]
             moved += [p for name in info_of(run.mode).history_files for p in self.folder.glob(name)]
         for path in filter(Path.exists, moved):

@@ -44,6 +44,14 @@ def capture(store: Store, daemon: Daemon | None, rewind: Rewind) -> tuple[int, s
     return step, sha256
 
 
+def capture_any(store: Store, daemon: Daemon | None) -> tuple[int, str]:
+    """Capture the current parameters, or else the stored ones. Return step 0 if there are none."""
+    for source in dict.fromkeys((daemon, None)):
+        with suppress(NodeError):
+            return capture(store, source, None)
+    return 0, ""
+
+
 def _write_stored(path: Path, store: Store, *, best: bool) -> int:
     from murmura.node.run.best_export import export_best  # these load torch
     from murmura.node.run.checkpoint_export import export_checkpoints

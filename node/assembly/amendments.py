@@ -12,9 +12,11 @@ from murmura.node.amendments.store import Store
 from murmura.node.assembly import gathering
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.phase_files import PhaseFiles
+from murmura.node.assembly.surveying import Surveying
 from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import DISPLAY
+from murmura.protocols.amendments import standing
 from murmura.protocols.amendments.chain import BYTES_MAX, Chain
 from murmura.protocols.amendments.follower import (
     SERVICE,
@@ -70,6 +72,7 @@ class Amendments:
         self._caller = Caller(self._host, hello=Hello(run=membership.run_id), **shared)
         self._endpoints = Endpoints(self._host, membership.run_id, **shared)
         self.gathering = gathering.Gathering(node, self._store, self._caller)
+        self.surveying = Surveying(node, self._caller)
 
     def _follower(self, chain: Chain) -> Follower:
         return Follower(chain, self._active, verify_signature, self._node.guests.refuses)
@@ -79,7 +82,11 @@ class Amendments:
         async with trio.open_nursery() as self._nursery:
             try:
                 await self._nursery.start(self._caller.run)
-                answers = {SERVICE: self._answer, gathering.SERVICE: self.gathering.answer}
+                answers = {
+                    SERVICE: self._answer,
+                    gathering.SERVICE: self.gathering.answer,
+                    standing.SERVICE: self.surveying.answer,
+                }
                 await self._endpoints.open({name: Endpoint(fn) for name, fn in answers.items()})
                 self._nursery.start_soon(self._files.offer, self._active)
                 for effect in self._core.start(trio.current_time()):
@@ -158,7 +165,7 @@ class Amendments:
         log.info(
             "amendment received: number=%d summary=%a",
             last.number,
-            last.amendment.summary,
+            last.summary,
             extra=DISPLAY,
         )
         self._node.guests.access, self._disk_problem = chain.access, ""
@@ -169,6 +176,7 @@ class Amendments:
 
     async def _prepare(self, chain: Chain, scope: trio.CancelScope) -> None:
         with scope:
+            await self._files.offer_parameters(chain)  # members need them while this node is paused
             await self._node.pausing.may_train.wait()
             await self._files.prepare(chain)
             self._feed(Prepared(trio.current_time(), chain))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+import msgpack
 import trio
 
 from murmura.node.assembly.amendments import Amendments, amendments_of
@@ -21,6 +22,7 @@ from murmura.node.services import Trains
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.schema import encode
 from murmura.swarm.huggingface.folder import is_gguf
 
 PROTOCOL_VERSION: Final = 1
@@ -52,6 +54,7 @@ def command_table(node: Node) -> dict[str, Handler]:
         "resolve": commands.resolve,
         "amended": commands.amended,
         "gather": commands.gather,
+        "survey": commands.survey,
         **generation_commands(node),
     }
 
@@ -241,6 +244,11 @@ class _Commands:
             raise ControlError("bad-params", "gather needs a step and an absolute path")
         await self._amendments.gathering.gather(str(params.get("phase")), step, into)
         return {}
+
+    async def survey(self, params: Params) -> dict[str, Any]:
+        """Return where this node and the members are, as msgpack in hexadecimal."""
+        survey = await self._amendments.surveying.survey()
+        return {"survey": msgpack.packb(encode(survey)).hex()}
 
     @property
     def _amendments(self) -> Amendments:

@@ -46,7 +46,8 @@ class PhaseFiles:
             return
         if node.config.host or node.config.train:
             await self._get_parameters(phase)  # in case they were deleted
-        files = {parameters_file(folder, phase.weights): phase.weights}
+        await self.offer_parameters(chain)
+        files = {}
         if phase.data is not None:
             files[folder / TEXT] = phase.data.sha256
             if node.membership.run_key is not None or node.config.share_text:
@@ -54,6 +55,11 @@ class PhaseFiles:
         for path, sha256 in files.items():
             if path.exists():
                 await node.given.offer(path, sha256)
+
+    async def offer_parameters(self, chain: Chain) -> None:
+        sha256 = chain.phase.weights if chain.phase else ""
+        if (path := parameters_file(self._store.folder, sha256)).exists():
+            await self._node.given.offer(path, sha256)
 
     async def prepare(self, chain: Chain) -> None:
         """Return once the node can enter this chain's phase, however long that takes."""

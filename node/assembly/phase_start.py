@@ -9,19 +9,24 @@ import trio
 from murmura.node.amendments.store import Store
 from murmura.node.assembly.node import Node
 from murmura.protocols.records import run_key
+from murmura.swarm.pipeline.info import MODE as PIPELINE
 
 _PATIENCE_S: Final = 30.0
 _LOOK_S: Final = 0.5
 
 
 async def begins_phase(node: Node) -> bool:
-    """The amendment's author begins at once. Others wait for it, but not forever."""
+    """The author of a restart begins at once. Others wait for a member, but not forever."""
     run, membership = node.run, node.membership
     assert membership.original is not None
     if not node.config.host or await node.checkpoints.scan():
         return False
+    if run.continues and run.mode == PIPELINE and not node.config.new_swarm:
+        return False  # its members resume from their checkpoints, however long that takes
     author = Store(membership.folder, membership.original).active().phases[-1].amendment.author
-    patience_s = 0.0 if author == node.peer_id else _PATIENCE_S * node.rng.uniform(1.0, 2.0)
+    patience_s = _PATIENCE_S * node.rng.uniform(1.0, 2.0)
+    if author == node.peer_id:
+        patience_s = _PATIENCE_S / 2 if run.continues else 0.0
     until_s = trio.current_time() + patience_s
     while True:
         records = await node.directory.look_up(run_key(run.phase_id, run.mode))

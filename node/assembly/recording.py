@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import trio
 
-from murmura.node.assembly.crediting import terms_of
 from murmura.node.assembly.node import Node
 from murmura.node.history.event_file import EventFile
 from murmura.node.history.metrics_file import MetricsFile
@@ -59,7 +58,6 @@ class Recording:
 
     async def _sample(self) -> None:
         node = self._node
-        terms = terms_of(node)
         services = {member.service.name: member for member in node.services.members}
         amendments = services["amendments"].status() if "amendments" in services else {}
         seen = Observation(
@@ -68,8 +66,8 @@ class Recording:
             at_s=node.pace.earlier_s + trio.current_time() - node.started_s,
             validations=node.checkpoints.best.history.entries,
             amendments=amendments.get("applied", ()),
-            phase=terms.phase,
-            first_step=terms.first_step,
+            phase=node.run.origin.number,
+            first_step=node.run.origin.step,
         )
         new = observe(node.timeline, seen)
         if any(record.kind == "rewind" for record in new):

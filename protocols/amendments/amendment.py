@@ -14,6 +14,11 @@ from murmura.protocols.schema import Natural, Range, SchemaError, Size
 Digest = Annotated[bytes, Size(32, 32)]
 Peers = Annotated[tuple[PeerID, ...], Size(0, GUESTS_MAX)]
 _SHA256: Final = re.compile("[0-9a-f]{64}")
+CONTINUE: Final = "continue: "
+"""Starts the signed summary of an amendment that keeps the members' state.
+
+A key of its own would make earlier releases refuse the whole chain.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +43,7 @@ class Phase:
     context: Annotated[int, Range(8, 1 << 20)] | None = None
     """With None, these two are the run file's."""
     step: Annotated[int, Range(0, 1 << 30)] | None = None
-    """Where it takes effect. None in modes whose peers count their own steps."""
+    """Where a node starts unless it keeps its state. None in modes whose peers count their own steps."""
     weights: Annotated[str, Size(0, 64)] = ""
     """SHA-256 of the parameters at that step. Empty at step 0."""
     weights_bytes: Natural = 0
@@ -87,3 +92,9 @@ class Amendment:
     phase: Phase | None = None
     """None if training continues as it is."""
     summary: Annotated[str, Size(0, 400)] = ""
+
+    @property
+    def restarts(self) -> bool:
+        """Whether all members discard their state, and start from the step that the phase names."""
+        has_step = self.phase is not None and self.phase.step is not None
+        return has_step and not self.summary.startswith(CONTINUE)

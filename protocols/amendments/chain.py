@@ -10,13 +10,13 @@ from typing import Annotated, Final
 
 import msgpack
 
-from murmura.protocols.amendments.amendment import Access, Amendment, Digest, Phase
+from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Digest, Phase
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Signer, VerifySignature
 from murmura.protocols.run import RunSpec
-from murmura.protocols.run.spec import Revision
+from murmura.protocols.run.spec import Origin, Revision
 from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode_for_peers
 
 LENGTH_MAX: Final = 1000
@@ -62,9 +62,18 @@ class Entry:
     amendment: Amendment
     signed: Signed
 
+    @property
+    def restart_step(self) -> int | None:
+        """The step from which all members start again; None if they continue."""
+        phase = self.amendment.phase
+        return phase.step if phase and self.amendment.restarts else None
+
+    @property
+    def summary(self) -> str:
+        return self.amendment.summary.removeprefix(CONTINUE)
+
     def report(self) -> dict[str, object]:
-        step = self.amendment.phase.step if self.amendment.phase else None
-        return {"number": self.number, "step": step, "summary": self.amendment.summary}
+        return {"number": self.number, "step": self.restart_step, "summary": self.summary}
 
 
 class Chain:
@@ -78,6 +87,7 @@ class Chain:
         self.original = original
         self.entries = tuple(entries)
         self.phases = tuple(entry for entry in entries if entry.amendment.phase is not None)
+        self._restarts = tuple(entry for entry in self.phases if entry.amendment.restarts)
         run = bytes(original.run_id)
         self.rank = Rank(
             len(self.phases),
@@ -101,11 +111,19 @@ class Chain:
         return self.phases[-1].amendment.phase if self.phases else None
 
     @property
+    def origin(self) -> Origin:
+        if not self._restarts:
+            return self.original.origin
+        last = self._restarts[-1]
+        return Origin(last.number, last.digest, last.restart_step or 0)
+
+    @property
     def run(self) -> RunSpec:
         """The run with all amendments applied."""
         if self.phase is None:
             return self.original
-        revision = Revision(self.phases[-1].number, self.rank.phase_digest, self.original.run_id)
+        number, digest = self.phases[-1].number, self.rank.phase_digest
+        revision = Revision(number, digest, self.original.run_id, self.origin)
         return replace(self.phase.applied_to(self.original), amendment=revision)
 
     @property
@@ -142,8 +160,8 @@ class Chain:
 
     def shared_until(self, earlier: Chain) -> int | None:
         """Return the last step of an earlier phase that leads to this one, or None if none does."""
-        if self.phases[: len(earlier.phases)] != earlier.phases:
+        known = len(earlier._restarts)
+        if self._restarts[:known] != earlier._restarts:
             return None
-        later = (entry.amendment.phase for entry in self.phases[len(earlier.phases) :])
-        steps = (phase.step for phase in later if phase and phase.step is not None)
+        steps = (entry.restart_step or 0 for entry in self._restarts[known:])
         return min(steps, default=self.run.training.steps)

@@ -79,6 +79,37 @@ def check_plan_untrusted(budget: Budget, plan: Plan, version: int) -> None:
         raise RemoteProtocolError("a plan without members, or with one of them twice")
 
 
+def exceeds(budget: Budget, plan: Plan) -> bool:
+    """Tell whether a plan reaches beyond the end of a run."""
+    ends = (plan.version, *(item.until for item in plan.standby))
+    work = plan.done + sum(share.count for share in plan.shares)
+    return max(ends) > budget.steps or work > budget.samples
+
+
+def resumed_plan(budget: Budget, plan: Plan, version: int) -> Plan:
+    """Replace a plan that was made for another length: its members share one global batch."""
+    work = budget.batch if version < budget.steps else 0
+    shares, cursor = [], plan.cursor
+    for index, share in enumerate(plan.shares):
+        count = len(range(index, work, len(plan.shares)))
+        shares.append(replace(share, target=count, start=cursor, count=count, backlog=0))
+        cursor += count
+    return replace(
+        plan,
+        version=min(version + 1, budget.steps),
+        done=min(plan.done, budget.samples - work),
+        cursor=cursor,
+        shares=tuple(shares),
+        standby=tuple(
+            Standby(item.name, min(item.until, budget.steps))
+            for item in plan.standby
+            if item.until > version
+        ),
+        round_s=plan.step_s,
+        stretch=1,
+    )
+
+
 def next_plan(
     budget: Budget, plan: Plan, version: int, reports: Mapping[bytes, Report]
 ) -> tuple[OuterRates, Plan]:

@@ -68,12 +68,23 @@ class ChecksRun(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
+class Origin:
+    """The point from which all states of a run descend. Number 0 is the run's own start."""
+
+    number: int
+    digest: bytes
+    step: int
+
+
+@dataclass(frozen=True, slots=True)
 class Revision:
     """The amendment from which a run has its settings; see `protocols.amendments`."""
 
     number: int
     digest: bytes
     run_id: RunID
+    origin: Origin
+    """The last amendment, this one or an earlier one, that discarded the members' state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +158,18 @@ class RunSpec(_Common):
     def first_step(self) -> int:
         """The step of the `[start]` checkpoint, or 0 without one."""
         return self.start.step if self.start is not None else 0
+
+    @property
+    def origin(self) -> Origin:
+        """A member's state is valid in all phases that have the same origin."""
+        if self.amendment is not None:
+            return self.amendment.origin
+        return Origin(0, bytes(self.run_id), self.first_step)
+
+    @property
+    def continues(self) -> bool:
+        """Whether members have brought their state from an earlier phase into this one."""
+        return self.amendment is not None and self.amendment.number != self.origin.number
 
     def settings(self, shape: type[TableT]) -> TableT:
         """Return the mode's table. Raises TypeError if the run has another mode."""

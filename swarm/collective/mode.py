@@ -31,6 +31,7 @@ from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.info import MODE, OUTER, OWN
+from murmura.swarm.collective.length import fitted
 from murmura.swarm.collective.method import OuterMethod
 from murmura.swarm.collective.one_byte_holder import OneByteHolder
 from murmura.swarm.collective.own_data import OwnDataPeer
@@ -105,6 +106,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         # Nobody could recompute a verified run's local model, and a zeroth-order run has none.
         if not (isinstance(holder, VerifiedHolder) or self._spec.is_zeroth_order):
             await self._resume_own(holder, resources)
+        if self._run.continues:
+            holder.histories = [fitted(history, self._run) for history in holder.histories]
         return holder
 
     async def _resume_own(self, holder: Holder, resources: Resources) -> None:
@@ -115,17 +118,19 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             OWN,
             steps=training.steps,
             unix_s=context.unix_s,
+            amended=self._run.continues,
             extra=holder.outer.private(),
         )
-        if await self._own.resume(holder.learner, resources.compute, base=holder.base):
+        # Before its first round, a peer's outer parameters are those that the amendment names.
+        start = 0 if holder.version else self._run.first_step
+        if await self._own.resume(holder.learner, resources.compute, base=holder.base, since=start):
             schedule = Schedule(len(holder.fragments), self._spec.local_steps, training.steps)
-            settled = self._own.loaded.settled
+            loaded, averaged_at = self._own.loaded, holder.step
             await resources.compute.run_own(
-                functools.partial(
-                    holder.resume_local, schedule, self._run.first_step, settled=settled
-                )
+                functools.partial(holder.resume_local, schedule, start, settled=loaded.settled)
             )
-            self._kept = True
+            holder.step = max(holder.step, averaged_at)
+            self._kept, self._stored_phase = True, loaded.phase
         self._own.new_epoch()
 
     def _open_peer(self, resources: Resources, model: Holder, *, founds: bool) -> CollectivePeer:
@@ -222,6 +227,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     async def _finished(self, resources: Resources) -> None:
         log.info("all steps are trained and averaged: steps=%d", self._run.training.steps)
+        for part in self._own_part():
+            await self._offer(part, resources, last=True)
         await self._averaged(resources, last=True)
 
     def _stopped(self) -> None:
@@ -234,7 +241,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     async def _resume(self, holder: Holder, resources: Resources) -> bool:
         """Load the newest usable checkpoint, and return whether there was one."""
         keeper = self._context.keeper
-        found = await keeper.scan(self._run.training.steps + LAST_ROUNDS_MAX)
+        last = self._run.training.steps + LAST_ROUNDS_MAX
+        found = await keeper.scan(None if self._run.continues else last)  # it may be shortened
         _, own = await resources.compute.run_own(holder.live)
         for checkpoint in latest_first(found, self._run.training.steps):
             manifest = checkpoint.manifest
@@ -353,12 +361,17 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     def _own_part(self) -> Sequence[Part]:
         holder = self._model
-        if holder is None or self._own is None or (self._is_over and not any(holder.trained)):
+        if holder is None or self._own is None:
             return ()
+        is_final = self._is_over and not any(holder.trained)
+        may_be_extended = self._run.security.owner_key and holder.learner.trained
+        if is_final and (not may_be_extended or self._own.loaded.base == holder.base):
+            return ()  # only an extension needs the optimizer state, and one copy of it
         if self._peer is not None and self._peer.divergence.halted:
             return ()  # it has been rolled back to the outer parameters
         # After a graceful exit, no outer gradient is in flight.
-        note = OwnNote(base=holder.base, alone=holder.is_alone, settled=self._left.is_set())
+        settled = is_final or self._left.is_set()
+        note = OwnNote(base=holder.base, alone=holder.is_alone, settled=settled, phase=self._phase)
 
         def matches(stored: bytes) -> bool:
             """The model has the same version before and after an average."""

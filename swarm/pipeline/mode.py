@@ -16,6 +16,7 @@ from torch import Tensor
 
 from murmura.protocols.frames import Limits
 from murmura.protocols.generation.calls import GENERATE_SERVICE
+from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.member import Ledger
 from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.settings import pipeline_of
@@ -416,7 +417,7 @@ class PipelineMode:
             if await keeper.load(checkpoint, None) is not None
         ]
         folder = self._context.folder
-        run = self._run.phase_id
+        run = RunID(self._run.origin.digest)
         read = functools.partial(read_disk, me=self._context.host.peer_id)
         found = await trio.to_thread.run_sync(read, folder, folder / JOURNAL, run, verified)
         if found is None:

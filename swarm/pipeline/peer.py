@@ -21,7 +21,7 @@ import trio
 
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.ids import PeerID
+from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.calls import ClaimCall, SettleCall, stage_call_untrusted
 from murmura.protocols.pipeline.events import (
     Admitted,
@@ -236,9 +236,9 @@ class PipelinePeer:
         self._restart_options = restart
         if restart is not None:
             self.restarting = Restarting(
-                run.phase_id, me, self._incarnation, self.settings, restart.found, caller, restart.folder,
-                random.Random(rng.getrandbits(64)), new_epoch=restart.new_epoch,
-                gives_way=restart.gives_way,
+                RunID(run.origin.digest), me, self._incarnation, self.settings, restart.found,
+                caller, restart.folder, random.Random(rng.getrandbits(64)),
+                new_epoch=restart.new_epoch, gives_way=restart.gives_way,
                 begin=self._begin_again, note=hooks.record_learned,
             )  # fmt: skip
         self.merging = Merging(me, self.settings, caller, ledger=lambda: self.ledger)

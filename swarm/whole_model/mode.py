@@ -110,6 +110,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """Kept when the peer behind it is started again: the model goes on."""
         self._kept = False
         """The model is more than the initial one."""
+        self._phase = context.run.amendment.number if context.run.amendment else 0
+        self._stored_phase = 0
+        """The amendment numbers of the run, and of the local model that was loaded."""
         self._share: DataShare | None = None
         self._claims: dict[PeerID, int] = {}
         """Partitions of the data that members train on."""
@@ -204,9 +207,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     async def _regroup(self) -> None:
         """After an amendment, wait for members with their own data: the first one back would skew the model."""
         run, context = self._run, self._context
-        is_due = (
-            self._step == run.first_step if run.shares_steps else self._step != run.training.steps
-        )
+        is_due = self._step == run.first_step
+        if run.continues:
+            is_first_start = self._stored_phase != self._phase or not run.shares_steps
+            is_due = is_first_start and self._step != run.training.steps
         if run.amendment is None or not run.has_own_data or not is_due:
             return
         with trio.move_on_after(_REGROUP_S):

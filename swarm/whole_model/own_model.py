@@ -64,13 +64,17 @@ class OwnModel:
         self._epoch = max(int(self._unix_s() * 1000), self._epoch + 1)
         return self._epoch
 
-    async def resume(self, learner: Learner, compute: ComputeThread, *, base: bytes = b"") -> bool:
+    async def resume(
+        self, learner: Learner, compute: ComputeThread, *, base: bytes = b"", since: int = 0
+    ) -> bool:
         """Load the newest checkpoint that can be used; return whether there is one.
 
         Args:
           base: the name of the state that it must have begun with.
+          since: the fewest batches that it must have trained.
         """
         written = [c for c in await self._keeper.scan() if c.manifest.part == self._part]
+        written = [c for c in written if c.manifest.version >= since]
         here = [c for c in written if own_note(c.manifest.note_bytes).base == base]
         found = [c for c in here if self._amended or c.manifest.version <= self._steps]
         for checkpoint in here:

@@ -25,11 +25,15 @@ class OwnNote:
     """Nobody had a better model."""
     settled: bool = False
     """What it has learned since then is in nobody else's model."""
+    phase: int = 0
+    """The number of the amendment under which it was written."""
 
     def to_bytes(self) -> bytes:
         note: dict[str, Any] = {"averages": self.averages}
         if self.base:
             note |= {"base": self.base, "alone": self.alone, "settled": self.settled}
+        if self.phase:
+            note["phase"] = self.phase
         return bytes(msgpack.packb(note))
 
 
@@ -41,10 +45,11 @@ def own_note(raw: bytes) -> OwnNote:
         return OwnNote()
     if not isinstance(note, dict):
         return OwnNote()
-    averages, base = note.get("averages"), note.get("base")
+    averages, base, phase = note.get("averages"), note.get("base"), note.get("phase")
     return OwnNote(
         averages=averages if type(averages) is int and 0 <= averages <= _NUMBER_MAX else 0,
         base=base if isinstance(base, bytes) else b"",
         alone=note.get("alone") is True,
         settled=note.get("settled") is True,
+        phase=phase if type(phase) is int else 0,
     )

@@ -24,7 +24,7 @@ from murmura.node.cli.options import (
     print_json,
 )
 from murmura.node.control.client import open_control
-from murmura.node.errors import ConfigError, NotRunningError, PermissionRefusedError
+from murmura.node.errors import ConfigError, ControlError, NotRunningError, PermissionRefusedError
 from murmura.node.host.files import exclusive
 from murmura.node.host.identity import Identity, verify_signature
 from murmura.node.host.paths import Paths
@@ -32,15 +32,19 @@ from murmura.node.run.file import read_run_file
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
 from murmura.node.run.membership import kept_addresses
+from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.amendments.standing import Standing, Survey
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
-from murmura.protocols.schema import SchemaError
+from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
 
 _SILENCE_S: Final = 60.0
 _PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")
+_TRAINING_OPTIONS: Final = ("steps", "tokens", "passes", "lr", "data")
 
 
 class _Length(click.ParamType[NewLength]):
@@ -144,6 +148,7 @@ def command(
                 me=Identity.load(paths.identity).peer_id,
                 members=_members(store, daemon, given),
                 say=_say,
+                standings=_standings(chain, daemon, given),
             )
             chain = _amend(drafter, _request(given, chain, daemon), signer)
     _show(chain, as_json=as_json)
@@ -205,6 +210,23 @@ def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> froz
     return frozenset((*connected, *map(check_address, kept_addresses(store.folder))))
 
 
+def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tuple[Standing, ...]:
+    """Ask where the members are, if training is to continue with other settings."""
+    continues = given.keys() & _TRAINING_OPTIONS and "rewind" not in given
+    if daemon is None or not (continues and chain.original.shares_steps):
+        return ()
+    try:
+        answer = daemon("survey")
+    except ControlError as error:
+        if error.code != "unknown-method":
+            raise
+        raise ConfigError(
+            "the running node has an earlier release, which would discard progress",
+            "restart it with `murmura stop` and `murmura run`",
+        ) from error
+    return decode(Survey, unpack_untrusted(bytes.fromhex(answer["survey"]))).standings
+
+
 def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
     try:
         amendment = drafter.draft(request)
@@ -219,6 +241,8 @@ def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
     else:
         drafter.daemon("amended")
         _say("Keep this node online until another member has applied the amendment.")
+    if amendment.summary.startswith(CONTINUE):
+        _say("Members keep their state, and training continues from the furthest one.")
     if request.data and not (drafter.store.folder / "key").exists():
         _say(
             "This run is public, so members get the new data only from a node with `murmura run --share-text`."

@@ -1,0 +1,196 @@
+"""Amendments without a rewind keep each member's state: whole nodes on the in-memory network."""
+
+import shutil
+
+import pytest
+import torch
+import trio
+
+from murmura.node.amendments.drafting import Drafter, NewLength, Request
+from murmura.node.amendments.keys import security_table
+from murmura.node.amendments.store import Store
+from murmura.node.assembly import daemon
+from murmura.node.errors import NodeError
+from murmura.node.host.identity import verify_signature
+from murmura.node.run.file import read_run_file
+from murmura.protocols.amendments.chain import Signed
+from murmura.swarm.collective.mode import CollectiveMode
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from tests.node import nodes, test_adaptive, test_final_model
+from tests.node.test_adaptive import finish, reached, steps  # noqa: F401 - a fixture
+from tests.node.test_collective import finished, play, until
+from tests.protocols.test_amendments import OWNER
+
+pytestmark = pytest.mark.trio
+
+STEPS = 24
+slow = pytest.mark.slow
+KINDS = {
+    "plain": "fragments = 2\n",
+    "lion": 'method = "lion"\n',
+    "one_byte": 'method = "one_byte"\n',
+    "verified": 'aggregate = "clip"\n',
+}
+
+
+class Run:
+    """Each `train` is one life of some nodes. The owner's node is called `one`."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.opened, self.left = folder, {}, {}
+        make_startup, open_model = nodes.make_startup, CollectiveMode._open_model
+
+        async def recorded(mode, *arguments):
+            holder = await open_model(mode, *arguments)
+            self.opened[mode._context.me] = state_of(holder)
+            return holder
+
+        monkeypatch.setattr(CollectiveMode, "_open_model", recorded)
+        monkeypatch.setattr(
+            nodes, "make_startup", lambda *a, **k: daemon._amended(make_startup(*a, **k))
+        )
+
+    def create(self, kind):
+        file = self.folder / "run.toml"
+        if kind == "recipe":
+            test_adaptive.write_run(self.folder)
+        else:
+            test_final_model.write_run(self.folder, "collective", steps=STEPS)
+        tail = "\n" + KINDS.get(kind, "") + security_table(OWNER.peer_id)
+        file.write_text(file.read_text() + tail + "verify = true\n" * (kind == "verified"))
+        self.spec = read_run_file(file)
+
+    def train(self, *names, to=None):
+        """Train to a step or to the end. Return the statuses; `opened` and `left` have the states."""
+        statuses = []
+
+        async def script(world):
+            started = [await test_final_model.start(world, names[0])]
+            for name in names[1:]:
+                started.append(await test_final_model.start(world, name, joins=started[0][0]))
+            services = [service for _, service in started]
+            statuses.extend([await until(s, reached(to) if to else finished) for s in services])
+            if not to:
+                await finish(world, *services)
+            async with trio.open_nursery() as nursery:
+                for service in services:
+                    nursery.start_soon(service.drain, 20.0)
+            for name, (node, service) in zip(names, started, strict=True):
+                assert not node.guard.faults()
+                self.opened[name] = self.opened[node.peer_id]
+                self.left[name] = state_of(service._mode._model)
+
+        play(self.folder, script)
+        return statuses
+
+    def store(self, name):
+        return Store(next((self.folder / name).glob(f"**/{self.spec.run_id}")), self.spec)
+
+    def amend(self, *others, length=None, **request):
+        """Amend on a paused node, and let it and some others enter the phase."""
+
+        def paused(method, **params):
+            if method == "export":
+                raise NodeError("paused")
+
+        own = self.store("one")
+        drafter = Drafter(
+            store=own, chain=own.newest(), daemon=paused, me=OWNER.peer_id, members=frozenset(),
+            say=print,
+        )  # fmt: skip
+        amendment = drafter.draft(Request(length=length and NewLength(length), **request))
+        chain = drafter.chain.extended(Signed.of(amendment, OWNER), verify_signature)
+        for store in map(self.store, ("one", *others)):
+            store.keep(chain)
+            store.schedule(chain)
+            for file in own.files.glob(f"*{PARAMETERS_SUFFIX}") if store.files != own.files else ():
+                shutil.copy(file, store.files)
+        own.enter_scheduled()
+        return chain
+
+
+def state_of(holder):
+    """Return the step, and the outer state with the local model and its optimizer state."""
+    tensors = {**holder.whole()[1], **holder.outer.private()}
+    if not (holder.spec.is_zeroth_order or hasattr(holder, "worked")):
+        tensors |= {f"own/{name}": tensor for name, tensor in holder.learner.state()[1].items()}
+    return holder.step, {name: tensor.clone() for name, tensor in tensors.items()}
+
+
+def assert_same(one, other):
+    assert one[0] == other[0]
+    torch.testing.assert_close(one[1], other[1], rtol=0, atol=0)
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    return Run(tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("kind", ["recipe", *(pytest.param(kind, marks=slow) for kind in KINDS)])
+def test_a_finished_run_is_extended_with_its_optimizer_state(run, kind):
+    run.create(kind)
+    run.train("one")
+    before = run.left["one"]
+    run.amend(length=STEPS + 6, lr=0.005)
+    (status,) = run.train("one")
+    assert_same(run.opened["one"], before)
+    assert (status["step"], status["steps_trained"]) == (STEPS + 6, 6)
+
+
+@slow
+@pytest.mark.parametrize("kind", ["recipe", *KINDS])
+def test_a_member_that_was_offline_and_is_further_than_the_owner_prevails(run, kind):
+    run.create(kind)
+    run.train("one", to=6)
+    run.train("two")
+    before = run.left["two"]
+    run.amend(lr=0.005)
+    chain = run.amend("two", length=STEPS + 12)  # so it skips a phase
+    assert chain.run.first_step < STEPS // 2
+    statuses = run.train("two", "one")
+    assert_same(run.opened["two"], before)
+    assert all(status["steps_trained"] <= 12 for status in statuses)
+
+
+@slow
+@pytest.mark.parametrize("kind", ["recipe", "plain"])
+@pytest.mark.parametrize("to", [2, 12])
+def test_steps_after_the_amendment_was_signed_are_kept(run, kind, to, steps):  # noqa: F811
+    steps.pause_s = lambda step: 0.1
+    run.create(kind)
+    run.train("two", to=to)
+    before = run.left["two"]
+    run.train("one", to=1)
+    run.amend("two", length=1000)
+    run.train("two", to=before[0] + 8)
+    assert run.opened["two"][0] == before[0]
+    assert run.opened["two"][1].keys() == before[1].keys()
+    for name in (name for name in before[1] if name.startswith("own/")):
+        assert torch.equal(run.opened["two"][1][name], before[1][name])
+
+
+@slow
+@pytest.mark.parametrize("kind", ["recipe", "plain"])
+def test_a_state_beyond_the_end_of_a_shortened_run_is_its_result(run, kind):
+    run.create(kind)
+    run.train("one", to=2)
+    run.train("two")
+    final = {name: t for name, t in run.left["two"][1].items() if name.startswith("parameters/")}
+    run.amend("two", length=14)
+    assert [status["step"] for status in run.train("two", "one")] == [14, 14]
+    assert all(torch.equal(run.left["one"][1][name], tensor) for name, tensor in final.items())
+    run.amend("two", length=STEPS + 6)
+    assert [status["step"] for status in run.train("two", "one")] == [STEPS + 6] * 2
+
+
+@slow
+def test_a_rewind_among_skipped_phases_discards_the_state(run):
+    run.create("plain")
+    run.train("two")
+    run.train("one")
+    run.amend(rewind=0)
+    run.train("one", to=6)
+    chain = run.amend("two", length=STEPS + 6)
+    run.train("two", "one")
+    assert 0 < run.opened["two"][0] == chain.run.first_step < STEPS
