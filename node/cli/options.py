@@ -8,15 +8,19 @@ import math
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import click
 
 from murmura.node.control.client import ControlClient, open_control
+from murmura.node.host.node_user import node_user
 from murmura.node.host.paths import Paths
 from murmura.protocols.ids import PeerID
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+_USE_FILES: Final = ("amend", "bench", "chat", "checkpoints", "doctor", "export", "serve")
+"""Commands that use the state directory's files. Root runs them as that directory's owner."""
 
 
 def node_options(function: F) -> F:
@@ -33,8 +37,15 @@ def node_options(function: F) -> F:
         help="Settings file to use instead of the default.",
     )
     @functools.wraps(function)
-    def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return function(*args, **kwargs)
+    def wrapper(**params: Any) -> Any:
+        name = click.get_current_context().find_root().invoked_subcommand
+        if name in _USE_FILES and not params.get("model"):
+            paths = paths_of(params["state_dir"], params["runtime_dir"], params["config_file"])
+            if user := node_user(paths.state_dir):
+                from murmura.node.cli.as_node_user import run_as
+
+                return run_as(user, paths, function, params, signs=name == "amend")
+        return function(**params)
 
     return wrapper  # type: ignore[return-value]
 

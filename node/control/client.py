@@ -6,13 +6,14 @@ import os
 import select
 import socket
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
 from murmura.node.control.messages import (
+    FORBIDDEN,
     LENGTH,
     RESPONSE_BYTES_MAX,
     ControlFailure,
@@ -23,6 +24,7 @@ from murmura.node.control.messages import (
     response_untrusted,
 )
 from murmura.node.errors import ControlError, NodeError, NotRunningError, PermissionRefusedError
+from murmura.node.host.node_user import as_root, followed, is_root, owner_of, peer_uid, refusal
 from murmura.node.host.paths import Paths, sockets_of
 from murmura.protocols.errors import RemoteProtocolError
 
@@ -33,29 +35,47 @@ TIMEOUT_S: Final = 5.0
 def open_control(paths: Paths) -> ControlClient:
     """Connect to the daemon of this state folder, wherever its socket is. Raises what ControlClient does."""
     failure: NotRunningError | None = None
+    users = _users_of(paths) if is_root() else None
     for path in dict.fromkeys(sockets_of(paths, os.environ)):
         try:
-            return ControlClient(path)
+            return ControlClient(path, users=users)
         except NotRunningError as error:
             failure = failure or error
     assert failure is not None
     raise failure
 
 
+def _users_of(paths: Paths) -> set[int] | None:
+    """Return whose daemon root may talk to: a node's user must not send it to another socket.
+
+    The two directories have different owners if systemd maps the IDs of the state directory.
+    """
+    state = followed(paths.state_dir)
+    users = {owner_of(state)}
+    if not any(paths.runtime_dir.is_relative_to(place) for place in (state, paths.state_dir)):
+        users.add(owner_of(followed(paths.runtime_dir)))
+    return {user for user in users if user} or None
+
+
 class ControlClient:
     """One connection to the control socket. Use as a context manager.
+
+    Args:
+      users: the daemon must run as one of them. None accepts any.
 
     Raises:
       NotRunningError: nobody listens there.
       PermissionRefusedError: the socket belongs to somebody else.
     """
 
-    def __init__(self, path: Path, *, timeout_s: float = TIMEOUT_S) -> None:
-        self._path = path
+    def __init__(
+        self, path: Path, *, timeout_s: float = TIMEOUT_S, users: Collection[int] | None = None
+    ) -> None:
+        self._path, self._users = path, users
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.settimeout(timeout_s)
         try:
-            self._socket.connect(str(path))
+            self._connect()
         except (FileNotFoundError, ConnectionRefusedError, NotADirectoryError) as error:
             self._socket.close()
             raise NotRunningError(
@@ -64,12 +84,25 @@ class ControlClient:
             ) from error
         except PermissionError as error:
             self._socket.close()
-            raise PermissionRefusedError(
-                f"the daemon at {path} belongs to another user", "only its owner can control it"
-            ) from error
+            raise refusal(f"the daemon at {path}") from error
         except OSError as error:
             self._socket.close()
             raise NotRunningError(f"cannot reach the daemon at {path}: {error}") from error
+        if users is not None and peer_uid(self._socket) not in users:
+            self._socket.close()
+            raise PermissionRefusedError(
+                f"the process at {path} does not run as the node's user",
+                "name the node's directories with --state-dir and --runtime-dir",
+            )
+
+    def _connect(self) -> None:
+        try:
+            self._socket.connect(str(self._path))
+        except PermissionError:
+            if self._users is None:
+                raise
+            with as_root():
+                self._socket.connect(str(self._path))
 
     def __enter__(self) -> ControlClient:
         return self
@@ -94,7 +127,8 @@ class ControlClient:
 
     def ask(self, method: str, **params: Scalar) -> None:
         """Send one request; `answer` returns its result. Raises NodeError."""
-        with self._explaining(TIMEOUT_S):
+        # A daemon that has closed the connection may have sent the reason.
+        with self._explaining(TIMEOUT_S), suppress(BrokenPipeError):
             self._socket.settimeout(TIMEOUT_S)
             self._socket.sendall(pack_request(Request(method=method, params=dict(params))))
 
@@ -102,7 +136,7 @@ class ControlClient:
         """Like `call`, for work of any length: fails only if the daemon stops responding for `silence_s`."""
         self.ask(method, **params)
         while not select.select([self._socket], [], [], silence_s)[0]:
-            with ControlClient(self._path, timeout_s=silence_s) as probe:
+            with ControlClient(self._path, timeout_s=silence_s, users=self._users) as probe:
                 probe.call("status", timeout_s=silence_s)
         return self.answer(silence_s)
 
@@ -114,6 +148,8 @@ class ControlClient:
             length = body_length_untrusted(head, RESPONSE_BYTES_MAX)
             answer = response_untrusted(self._receive(length, deadline_s))
         if isinstance(answer, ControlFailure):
+            if answer.code == FORBIDDEN:
+                raise refusal(f"the daemon at {self._path}")
             raise ControlError(answer.code, answer.reason, answer.hint)
         return answer
 

@@ -24,6 +24,8 @@ REQUEST_BYTES_MAX: Final = 64 * 1024
 """A request is a name and a few scalars; an invite is the longest of them."""
 RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
 """A status with a thousand peers is about 200 kB."""
+FORBIDDEN: Final = "forbidden"
+"""The error code for a user who is neither the node's nor root."""
 
 Scalar: TypeAlias = str | int | float | bool | None
 

@@ -1,6 +1,6 @@
 """Serve the control socket from the daemon's event loop.
 
-Only the owner may speak: the socket is 0600 in a 0700 folder, and every connection's peer uid is checked as well
+Only the node's user and root may speak: the socket is 0600 in a 0700 folder, and every connection's peer uid is checked as well
 (SO_PEERCRED), in case the folder was opened up later. Handlers answer from memory; one that waits has the request's
 deadline around it. What is sent is bounded, how long it may take to be sent is too.
 """
@@ -11,7 +11,6 @@ import logging
 import math
 import os
 import socket
-import struct
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +19,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from murmura.node.control.messages import (
+    FORBIDDEN,
     LENGTH,
     REQUEST_BYTES_MAX,
     ControlFailure,
@@ -31,6 +31,7 @@ from murmura.node.control.messages import (
     request_untrusted,
 )
 from murmura.node.errors import BusyError, ControlError, NodeError, PermissionRefusedError
+from murmura.node.host.node_user import peer_uid
 from murmura.node.host.paths import make_private_dir
 from murmura.protocols.errors import RemoteProtocolError
 
@@ -53,7 +54,6 @@ _UNLIMITED: Final = ("export",)
 """Commands whose time grows with the model. Their transfers time out when they stall."""
 LAST_ANSWERS_S: Final = 1.0
 """For what is still asked when the node has left."""
-_UCRED: Final = struct.Struct("3i")
 
 
 def listen(path: Path) -> trio.SocketListener:
@@ -136,7 +136,13 @@ class ControlServer:
     async def _converse(self, stream: trio.SocketStream) -> None:
         """Serve one connection. Nothing that happens on it may end the daemon."""
         async with stream:
-            if peer_uid(stream.socket) != os.geteuid() or self._connections >= CONNECTIONS_MAX:
+            if peer_uid(stream.socket) not in (0, os.geteuid()):
+                with suppress(trio.BrokenResourceError, trio.TooSlowError):
+                    await _send(
+                        stream, pack_failure(ControlFailure(code=FORBIDDEN, reason="not allowed"))
+                    )
+                return
+            if self._connections >= CONNECTIONS_MAX:
                 return
             self._connections += 1
             try:
@@ -198,13 +204,6 @@ class ControlServer:
                 code="failed", reason="a bug in the daemon; its log has the details"
             )
         return pack_failure(failure)
-
-
-def peer_uid(sock: trio.socket.SocketType) -> int:
-    """Who is at the other end, by the kernel's word."""
-    raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    _, uid, _ = _UCRED.unpack(raw)
-    return int(uid)
 
 
 async def _receive(stream: trio.SocketStream, count: int) -> bytes:

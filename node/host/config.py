@@ -13,7 +13,8 @@ import os
 import re
 import types
 import typing
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -279,7 +280,22 @@ def load(
     return Effective(config, _paths(config, environ), _settings(config, origins))
 
 
+_pinned: Final[list[TomlFile | None]] = []
+
+
+@contextmanager
+def settings_pinned(config_file: Path | None) -> Iterator[None]:
+    """Read the settings file once for all calls of `load`, which may then lack the right to read it."""
+    _pinned.append(_settings_file(os.environ, config_file))
+    try:
+        yield
+    finally:
+        _pinned.pop()
+
+
 def _settings_file(environ: Mapping[str, str], chosen: Path | None) -> TomlFile | None:
+    if _pinned:
+        return _pinned[-1]
     named = chosen or (Path(environ[ENV_CONFIG_FILE]) if environ.get(ENV_CONFIG_FILE) else None)
     path = named or default_config_file(environ)
     if named is None and not path.exists():
@@ -312,7 +328,7 @@ def _seen_from(file: TomlFile, key: str, value: Any) -> Any:
     if key not in _PATHS or not isinstance(value, str) or not value:
         return value
     beside = file.path.absolute().parent / value
-    return str(beside) if beside.exists() and not Path(value).exists() else value
+    return str(beside) if os.path.exists(beside) and not os.path.exists(value) else value
 
 
 def _env_layers(environ: Mapping[str, str]) -> Iterable[tuple[str, dict[str, Any]]]:

@@ -213,12 +213,16 @@ def _security(owner: PeerID | None, *, no_owner: bool, guests: bool) -> str:
     """Return the table that names the run's owner. Raises NodeError."""
     from murmura.node.amendments.keys import default_key, security_table
     from murmura.node.errors import NodeError
-    from murmura.node.host.config import load
+    from murmura.node.host.config import load, settings_pinned
     from murmura.node.host.identity import Identity
+    from murmura.node.host.node_user import node_user
 
     if owner and no_owner:
         raise click.UsageError("pass only one of --owner and --no-owner")
     paths = load({}).paths
+    if os.geteuid() == 0 and (user := node_user(paths.state_dir)):
+        with settings_pinned(None), user.acting():
+            return _security(owner, no_owner=no_owner, guests=guests)
     try:
         key = "" if no_owner else owner or default_key(paths.state_dir).peer_id
     except NodeError as error:

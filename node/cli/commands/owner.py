@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import click
 
 from murmura.node.amendments.keys import default_key, import_key, keys_in
+from murmura.node.cli.as_node_user import run_as
 from murmura.node.cli.options import json_option, node_options, paths_of, print_json
 from murmura.node.errors import ConfigError
+from murmura.node.host.identity import Identity
+from murmura.node.host.node_user import followed, node_user
 
 _FILE = click.Path(dir_okay=False, path_type=Path)
 
@@ -32,11 +36,20 @@ def command(
     The key signs amendments to the runs that you create. If you lose it, those runs keep training
     but cannot be changed. To hand a run over, pass the new owner's ID to `murmura amend --owner ID`.
     """
-    folder = paths_of(state_dir, runtime_dir, config_file).state_dir
-    key = import_key(folder, restore) if restore else default_key(folder)
+    paths = paths_of(state_dir, runtime_dir, config_file)
+    places = {"config_file": config_file, "restore": restore}
+    if user := node_user(paths.state_dir):
+        key, keys = run_as(user, paths, _keys, places)
+    else:
+        key, keys = _keys(state_dir=paths.state_dir, restore=restore)
     if backup:
         try:
-            key.save(backup)
+            if user is None:
+                key.save(backup)
+            else:
+                target = followed(backup.parent) / backup.name
+                with user.acting() if user.owns(target.parent) else nullcontext():
+                    key.save(target)
         except FileExistsError as error:
             raise ConfigError(f"{backup} exists already", "name a new file") from error
         click.echo(f"wrote {backup}; whoever has this file can change your runs", err=True)
@@ -45,8 +58,17 @@ def command(
             {
                 "schema_version": 1,
                 "owner": str(key.peer_id),
-                "keys": list(map(str, keys_in(folder))),
+                "keys": keys,
             }
         )
     else:
         click.echo(str(key.peer_id))
+
+
+def _keys(
+    *, state_dir: str | Path, restore: Path | None, **_: object
+) -> tuple[Identity, list[str]]:
+    """Return the restored or default key, and the IDs of all keys."""
+    folder = Path(state_dir)
+    key = import_key(folder, restore) if restore else default_key(folder)
+    return key, list(map(str, keys_in(folder)))

@@ -20,7 +20,13 @@ from murmura.node.control import server
 from murmura.node.control.client import ControlClient
 from murmura.node.control.messages import LENGTH, REQUEST_BYTES_MAX, Request, pack_request
 from murmura.node.control.server import ControlServer, Params, listen
-from murmura.node.errors import BusyError, ControlError, NodeError, NotRunningError
+from murmura.node.errors import (
+    BusyError,
+    ControlError,
+    NodeError,
+    NotRunningError,
+    PermissionRefusedError,
+)
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
@@ -114,7 +120,7 @@ def test_another_user_is_not_answered_even_when_the_socket_was_opened_up(
 ) -> None:
     path = tmp_path / "control.sock"
     monkeypatch.setattr(server, "peer_uid", lambda sock: os.geteuid() + 1)
-    with pytest.raises(NotRunningError, match="closed the connection"):
+    with pytest.raises(PermissionRefusedError, match="belongs to another user"):
         serve_while(path, partial(call, path, "echo"))
 
 

@@ -1,0 +1,172 @@
+"""Let root work in the state directory of a node that runs as another user.
+
+That user controls every name in the directory. So root takes on the user's IDs: new files then
+belong to the user, and a symbolic link leads nowhere that the user could not go.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import socket
+import stat
+import struct
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from murmura.node.errors import PermissionRefusedError
+
+if TYPE_CHECKING:
+    import trio
+
+_LINKS_MAX: Final = 40
+_UCRED: Final = struct.Struct("3i")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeUser:
+    """The owner of a state directory, which is named without symbolic links."""
+
+    uid: int
+    gid: int
+    state_dir: Path
+
+    @contextmanager
+    def acting(self) -> Iterator[None]:
+        """Be this user, with the state directory and the installation in reach. Raises NodeError.
+
+        systemd keeps a dynamic user's state in /var/lib/private, which only root may enter.
+        """
+        from murmura.node.host.mounts import revealed
+
+        code = (sys.prefix, sys.base_prefix, Path(__file__).resolve().parents[2], *sys.path)
+        wanted = {Path(place).resolve() for place in code if place and os.path.isdir(place)}
+        wanted.add(self.state_dir)
+        with self.ids():
+            closed = {top for path in wanted if (top := _first_closed(path))}
+        with ExitStack() as stack:
+            try:
+                stack.enter_context(revealed(closed, wanted))
+            except OSError as error:
+                raise PermissionRefusedError(
+                    f"the node's user (uid {self.uid}) may not enter {min(closed)},"
+                    f" and a private mount failed: {error.strerror}",
+                    "run this command as root with the capability CAP_SYS_ADMIN",
+                ) from error
+            stack.enter_context(self.ids())
+            yield
+
+    @contextmanager
+    def ids(self) -> Iterator[None]:
+        """Take on the user's IDs. The saved ID stays root's, so the user cannot trace this process."""
+        uids, gids, groups = os.getresuid(), os.getresgid(), os.getgroups()
+        gid, joined = self.gid or self.uid, []
+        with suppress(KeyError):  # a dynamic user has no entry while its unit is stopped
+            entry = pwd.getpwuid(self.uid)
+            gid, joined = entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
+        os.setgroups(joined)
+        os.setresgid(gid, gid, gid)
+        os.setresuid(self.uid, self.uid, 0)
+        try:
+            yield
+        finally:
+            os.setresuid(*uids)
+            os.setresgid(*gids)
+            os.setgroups(groups)
+
+    def owns(self, path: Path) -> bool:
+        return owner_of(path) == self.uid
+
+
+def node_user(state_dir: Path) -> NodeUser | None:
+    """Return the user as whom root must act, or None if the caller can act as itself.
+
+    Raises:
+      PermissionRefusedError: the caller is neither root nor allowed into the directory.
+    """
+    if os.geteuid() != 0:
+        try:
+            os.close(os.open(state_dir, os.O_RDONLY | os.O_DIRECTORY))
+        except PermissionError as error:
+            if owner_of(state_dir) != os.geteuid():
+                raise refusal(state_dir) from error
+        except OSError:
+            pass  # the command explains it
+        return None
+    real = followed(state_dir)
+    try:
+        info = real.lstat()
+    except OSError:
+        return None
+    return NodeUser(info.st_uid, info.st_gid, real) if info.st_uid else None
+
+
+def refusal(what: object) -> PermissionRefusedError:
+    return PermissionRefusedError(
+        f"{what} belongs to another user", "only the node's own user and root can control it"
+    )
+
+
+def owner_of(path: Path) -> int | None:
+    try:
+        return path.stat().st_uid
+    except OSError:
+        return None
+
+
+def followed(path: Path) -> Path:
+    """Resolve a path for root. Another user's link may only lead to that user's own files.
+
+    Raises:
+      PermissionRefusedError: a link leads elsewhere.
+    """
+    real, rest = Path("/"), list(path.absolute().parts[1:])
+    links: list[tuple[Path, int]] = []
+    while rest and len(links) <= _LINKS_MAX:
+        name = rest.pop(0)
+        real = real.parent if name == ".." else real / name
+        with suppress(OSError):
+            if stat.S_ISLNK((info := real.lstat()).st_mode):
+                links.append((real, info.st_uid))
+                rest[:0] = (real.parent / real.readlink()).parts[1:]
+                real = Path("/")
+    if rest:
+        raise PermissionRefusedError(f"{path} has too many levels of symbolic links")
+    owner = next(uid for place in (real, *real.parents) if (uid := owner_of(place)) is not None)
+    for link, uid in links:
+        if uid not in (0, owner):
+            raise PermissionRefusedError(
+                f"{link} is a symbolic link of another user (uid {uid}), which root does not follow",
+                "name the directory that it leads to, if you mean that",
+            )
+    return real
+
+
+def peer_uid(sock: socket.socket | trio.socket.SocketType) -> int:
+    """Return the user at the other end of a Unix socket, as the kernel reports it."""
+    _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+    return int(uid)
+
+
+def is_root() -> bool:
+    """Whether root started this process, even if it now acts as a node's user."""
+    return os.getresuid()[2] == 0
+
+
+@contextmanager
+def as_root() -> Iterator[None]:
+    """Regain root's rights for a moment. Needs `is_root()`."""
+    uid = os.geteuid()
+    os.seteuid(0)
+    try:
+        yield
+    finally:
+        os.seteuid(uid)
+
+
+def _first_closed(path: Path) -> Path | None:
+    return next((up for up in reversed(path.parents) if not os.access(up, os.X_OK)), None)
