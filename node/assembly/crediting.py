@@ -51,13 +51,15 @@ _COLLECTIVE: Final = "collective"
 def terms_of(node: Node) -> Terms:
     run = node.run
     stepping = info_of(run.mode).stepping(run)
+    shares_steps = stepping != "independent"
     return Terms(
         me=node.peer_id,
         stepping=stepping,
         batch=run.training.batch,
         steps=run.training.steps,
-        phase=run.amendment.number if run.amendment and stepping != "independent" else 0,
-        first_step=run.first_step,
+        phase=run.amendment.number if run.amendment and shares_steps else 0,
+        first_step=run.origin.step if shares_steps else run.first_step,
+        origin=run.origin.number if shares_steps else 0,
     )
 
 

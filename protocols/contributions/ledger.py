@@ -40,9 +40,9 @@ class Terms:
     steps: int
     phase: int = 0
     first_step: int = 0
-    """The number of the amendment in force, and the step at which it took effect."""
-    continues: bool = False
-    """Members keep their own step under this amendment, instead of restarting at `first_step`."""
+    """The number of the amendment in force, and the step at which the run last started or restarted."""
+    origin: int | None = None
+    """The amendment that restarted it, if not `phase`. Under later ones, members keep their own step."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,7 +99,8 @@ class Ledger:
         self._entries = {entry.peer: entry for entry in state.entries}
         self._own_samples, self._own_step = state.own_samples, state.own_step
         self._step, self._rewound_steps = state.step, state.rewound_steps
-        is_restart = state.phase != terms.phase and not terms.continues
+        origin = terms.phase if terms.origin is None else terms.origin
+        is_restart = not origin <= state.phase <= terms.phase
         if is_restart:
             self._rewound_steps += max(0, state.step - terms.first_step)
             self._step = self._own_step = terms.first_step
@@ -217,8 +218,7 @@ class Ledger:
             self._credit(peer, since, step, (step - since) * self.terms.batch)
 
     def _counted_until(self, peer: PeerID) -> int:
-        first = 0 if self.terms.continues else self.terms.first_step
-        return max(first, self._step_in_phase(self._entries[peer]))
+        return max(self.terms.first_step, self._step_in_phase(self._entries[peer]))
 
     def _step_in_phase(self, entry: Entry) -> int:
         return entry.step if entry.phase == self.terms.phase else 0

@@ -196,17 +196,24 @@ def test_a_switch_keeps_the_work_from_before_a_rewind():
 
 
 @pytest.mark.parametrize("stepping", ["shared", "parallel"])
-@pytest.mark.parametrize("first_step", [5, 50])
-def test_an_amendment_that_continues_keeps_the_members_own_step(stepping, first_step):
+def test_an_amendment_that_continues_keeps_the_members_own_step(stepping):
     ledgers = {A: ledger_of(A, stepping), B: ledger_of(B, stepping)}
     play(ledgers, range(1, 21), {A: 6, B: 6})
-    ledger = restarted(ledgers[A], phase=1, first_step=first_step, continues=True)
+    ledger = restarted(ledgers[A], phase=2, origin=0)
     for step in (20, 21):  # the first is replayed
         ledger.accept(step, {A: 6, B: 6})
     assert table(ledger) == {A: (126, 0), B: (126, 0)}
     assert ledger.state().rewound_steps == 0
     ledger.switch_lineage(parted_at=10, step=60)
     assert table(ledger) == {A: (60, 0), B: (60, 0)}
+
+
+def test_a_member_that_missed_a_rewind_restarts_under_a_later_amendment():
+    ledgers = {A: ledger_of(A), B: ledger_of(B)}
+    play(ledgers, range(1, 21), {A: 6, B: 6})
+    ledger = restarted(ledgers[A], phase=2, origin=1, first_step=5)
+    ledger.accept(6, {A: 6, B: 6})
+    assert table(ledger) == {A: (126, 0), B: (126, 0)}
 
 
 def test_thinned_totals_are_close_lower_bounds():
