@@ -1,4 +1,4 @@
-"""Daemons of this checkout train together with those of the last release, which is taken from git."""
+"""Daemons of this checkout train together with those of earlier releases, which are taken from git."""
 
 import os
 import subprocess
@@ -8,13 +8,19 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import torch
+from safetensors.torch import load_file
 
-from murmura.node.control.local import LocalNode
+from murmura.node.control.local import MURMURA, LocalNode
 from tests.patience import PATIENCE_S
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-RELEASE = "bafd2b13a98a178be00b92d5958168d9f5dad727"
+RELEASES = {
+    "bafd2b1": ("bafd2b13a98a178be00b92d5958168d9f5dad727", "node.cli"),
+    "54ddfb1": ("54ddfb1085ade7f5a90cd7b4e463a830bfd73e4f", "murmura"),
+}
+"""The commit of each, and the module of its command line."""
 STEPS = 30
 
 TEXT_MODEL = '[model]\nkind = "byte-transformer"\nlayers = 3\nwidth = 32\nheads = 2\ncontext = 32\n'
@@ -34,12 +40,13 @@ TOGETHER = {
 }
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
+@pytest.fixture(scope="module", params=RELEASES)
+def released(request, tmp_path_factory):
     """Return the arguments with which a `LocalNode` runs the release."""
+    commit, module = RELEASES[request.param]
     folder = tmp_path_factory.mktemp("release")
     archive = subprocess.run(
-        ["git", "archive", RELEASE], cwd=Path(__file__).parents[2], capture_output=True, check=False
+        ["git", "archive", commit], cwd=Path(__file__).parents[2], capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip("this checkout lacks the release's commit")
@@ -47,7 +54,7 @@ def released(tmp_path_factory):
     # -S skips murmura.pth, which would resolve the release's package names to this checkout.
     path = os.pathsep.join([str(folder), sysconfig.get_path("purelib")])
     return {
-        "command": (sys.executable, "-S", "-P", "-m", "node.cli"),
+        "command": (sys.executable, "-S", "-P", "-m", module),
         "environ": {**os.environ, "PYTHONPATH": path},
     }
 
@@ -85,3 +92,35 @@ def test_releases_train_together_without_protocol_faults(
             node.wait_until(has_trained, PATIENCE_S)
         for node in nodes:
             assert node.ask("status")["network"]["faults"] == 0, node.tail()
+
+
+@pytest.mark.skipif(
+    torch.backends.cpu.get_cpu_capability() == "DEFAULT", reason="this CPU has only one kernel"
+)
+@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+@pytest.mark.parametrize("method", ["diloco", "lion", "one_byte"])
+def test_any_cpu_ends_with_the_bits_of_an_earlier_release(tmp_path_factory, released, method):
+    folder = tmp_path_factory.mktemp("m")
+    (run := folder / "run.toml").write_text(
+        f'name = "mixed"\nmode = "collective"\n{DIGITS}[training]\nsteps = {STEPS}\n[collective]\n'
+        f'method = "{method}"\nlocal_steps = 5\npeers_to_start = 2\nearly_share = 1.0\n'
+        "gather_floor_s = 30\n"
+    )
+    old_cpu = {"command": MURMURA, "environ": os.environ | {"ATEN_CPU_CAPABILITY": "default"}}
+    with ExitStack() as stack:
+        nodes, flags, models = [], ("--run", str(run)), []
+        for number, options in enumerate([released, old_cpu]):
+            node = LocalNode(folder / str(number), *flags, "--threads", "1", **options)
+            nodes.append(stack.enter_context(node))
+            node.wait_ready(PATIENCE_S)
+            flags = ("--join", nodes[0].ask("invite")["invite"])
+        for node, options in zip(nodes, [released, old_cpu], strict=True):
+            status = node.wait_until(
+                lambda status: status["services"].get("collective", {}).get("finished"), PATIENCE_S
+            )
+            assert status["services"]["collective"]["group"] == 2
+            path = node.paths.state_dir / "model.safetensors"
+            export = [*options["command"], "export", path, "--state-dir", node.paths.state_dir]
+            subprocess.run(export, env=options["environ"], check=True, timeout=PATIENCE_S)
+            models.append(load_file(path))
+    torch.testing.assert_close(*models, rtol=0, atol=0)
