@@ -403,7 +403,7 @@ class Averaging:
     def _receive_come(self, now_s: float, peer: PeerID, come: Come) -> Effects:
         self._state(come.key, peer, come.version)
         mine = self._versions.get(come.key)
-        ended = mine == come.version and come.key not in self._wants
+        ended = mine == come.version and self._has_left_behind(come.key, peer)
         if mine is not None and (mine > come.version or ended):
             return [Send(peer, Late(come.key, come.version, mine))]
         want = self._wanted(come.key, come.version)
@@ -414,6 +414,15 @@ class Averaging:
         if self.contacts.named(peer):
             self._called_to(now_s, want, peer)
         return []
+
+    def _has_left_behind(self, key: str, peer: PeerID) -> bool:
+        """Tell whether our latest round has ended, or has started without this peer."""
+        if key not in self._wants:
+            return True
+        round_ = self._wants[key].round
+        if round_ is None or round_.begun_s is None:
+            return False
+        return all(member.peer != peer for member in round_.form.members)
 
     def _called_to(self, now_s: float, want: _Want, place: PeerID) -> None:
         """Record that others have joined at a lower-ranked rendezvous peer."""

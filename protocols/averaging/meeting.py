@@ -194,9 +194,10 @@ class Meetings:
         """Return when the groups should be formed, if no further peer joins."""
         spec = self.spec
         latest_s = meeting.first_s + spec.gather_ceiling_s
-        if len(meeting.joined) < 2:
-            return latest_s
-        if not self._missing(meeting.last_s, what, meeting):
+        is_complete = not self._missing(meeting.last_s, what, meeting)
+        if len(meeting.joined) < 2:  # it waits for unknown peers, unless the others have moved on
+            return meeting.last_s if is_complete and meeting.passed else latest_s
+        if is_complete:
             return meeting.last_s
         spread_s = max(meeting.last_s - meeting.first_s, self._spread_s.get(what[0], 0.0))
         return min(latest_s, meeting.last_s + max(spec.gather_floor_s, 2 * spread_s))
