@@ -2,6 +2,7 @@
 
 Healthy is a run that is complete, a node that leaves, its first minute of training, a run that rests for a reason that is in
 order (it waits for the peers it wants to begin with), and a step lately: within a minute, or ten times what steps take.
+Samples that the node trains count as a step, because a shared step may stand still during a long round.
 A long step counts for as long as its layers advance.
 Everything else is unhealthy, with its reason. It is for people and scripts; a watchdog asks only whether the process turns:
 a minority that waits for its majority must not be killed.
@@ -26,6 +27,7 @@ class Facts:
     """What is looked at, about once a second."""
 
     step: int | None
+    samples_trained: int | None = None
     complete: bool = False
     leaving: bool = False
     resting: bool = False
@@ -58,8 +60,9 @@ class Health:
         elif facts.resting or facts.complete:
             self._since_s = now_s
         self._step = facts.step if facts.step is not None else self._step
+        has_trained = (facts.samples_trained or 0) > (self._facts.samples_trained or 0)
         self._facts = facts
-        if facts.computing:
+        if facts.computing or has_trained:
             self._computed_s = now_s
 
     def problem(self, now_s: float) -> str | None:

@@ -39,6 +39,7 @@ async def watch_health(node: Node) -> None:
         if node.trains:
             facts = Facts(
                 step=progress.step,
+                samples_trained=progress.samples_trained,
                 complete=progress.steps is not None and progress.step == progress.steps,
                 leaving=not node.life.takes_work,
                 resting=progress.resting,
