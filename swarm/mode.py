@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from murmura.swarm.hosting.compute import ComputeThread
     from murmura.swarm.models.cut import Cut
     from murmura.swarm.resources import Resources
+    from murmura.swarm.state.abandoned import Abandoned
     from murmura.swarm.state.checkpoint import Checkpoint
 
 
@@ -81,6 +82,19 @@ class CheckpointStore(Protocol):
 
     async def forget(self, part: str) -> None:
         """Delete what is on disk of a part that this node does not hold any more. Never raises."""
+        ...
+
+    @property
+    def abandoned(self) -> Sequence[Abandoned]:
+        """The work that this node has left behind."""
+        ...
+
+    async def abandon(self, part: Part, compute: ComputeThread, *, steps: int) -> Abandoned:
+        """Keep a part apart from the others, before a state that lacks `steps` of it replaces it. Never raises."""
+        ...
+
+    async def forget_from(self, version: int) -> None:
+        """Delete the checkpoints from this version on, so that an adopted state is the newest. Never raises."""
         ...
 
     async def scan(self, version_max: int | None = None) -> list[Checkpoint]:
@@ -163,6 +177,8 @@ class Progress:
     loss: float | None = None
     """Of training, lately."""
     held_out_loss: float | None = None
+    samples_trained: int | None = None
+    """By this node since it started, in a mode whose `step` may stand still meanwhile."""
     samples_per_second: float | None = None
     steps_per_second: float | None = None
     """Of the run, if the mode measures it; otherwise the time left is estimated from `step`."""

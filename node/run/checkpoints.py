@@ -15,6 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -25,6 +26,7 @@ from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.logs import DISPLAY
 from murmura.protocols.ids import RunID
+from murmura.swarm.state.abandoned import Abandoned, scan_abandoned, surplus
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.cadence import Cadence, OwnCadence
 from murmura.swarm.state.checkpoint import (
@@ -90,6 +92,7 @@ class Checkpoints:
         """Why the last checkpoint was not written; empty when it was."""
         self._part_problems: dict[str, str] = {}
         """Part -> what is wrong with it alone."""
+        self.abandoned: list[Abandoned] = []
         self.lost: dict[str, str] = {}
         """Part -> why it was not written when this node left: what it has learned since its last checkpoint."""
 
@@ -102,6 +105,7 @@ class Checkpoints:
             log.warning("restarting the run; its earlier checkpoints are in %s", where)
         if self.enabled and not self._begun:
             await trio.to_thread.run_sync(self._delete_drafts)
+            self.abandoned = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
         self._begun = True
         task_status.started()
         if not self.enabled:
@@ -249,6 +253,27 @@ class Checkpoints:
         if gone:
             await trio.to_thread.run_sync(self._delete, gone, limiter=self._writing)
 
+    async def abandon(self, part: Part, compute: ComputeThread, *, steps: int) -> Abandoned:
+        """Write a part where it is neither resumed nor expires. The result says whether that worked."""
+        item = Abandoned(part.version, steps)
+        if self.enabled:
+            try:
+                item = await compute.run_own(
+                    self._write_abandoned, part, part.facts(item.step), item
+                )
+            except OSError as error:
+                self._note_disk_error(error)
+        kept = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
+        self.abandoned = kept if item.checkpoint else [*kept, item]
+        return item
+
+    async def forget_from(self, version: int) -> None:
+        """Delete the checkpoints from this version on."""
+        await trio.to_thread.run_sync(
+            lambda: self._delete([c for c in self._here if c.manifest.version >= version]),
+            limiter=self._writing,
+        )
+
     async def scan(self, version_max: int | None = None) -> list[Checkpoint]:
         """Return what is on disk and readable, newest first. What is not is told in the log and in `status`."""
         if not self.enabled:
@@ -327,6 +352,21 @@ class Checkpoints:
             if is_large(sum(tensor.nbytes for tensor in tensors.values())):
                 return version, Draft(self._folder, self._run, part.name, version, tensors)
         return part.snapshot()
+
+    def _write_abandoned(self, part: Part, facts: PartFacts, item: Abandoned) -> Abandoned:
+        """On the compute thread. Raises OSError."""
+        from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+
+        folder, state = item.folder_in(self._folder.parent), (part.live or part.snapshot)()
+        try:
+            write_checkpoint(folder, self._run, part.name, *state, facts, now_unix_s=unix_s())
+        except OSError:
+            shutil.rmtree(folder, ignore_errors=True)
+            raise
+        item = replace(item, checkpoint=folder)
+        for old in surplus(self._folder.parent, item):
+            shutil.rmtree(old.folder_in(self._folder.parent), ignore_errors=True)
+        return item
 
     def _delete_drafts(self) -> None:
         """Delete what an earlier process was writing when it ended. In a thread."""

@@ -5,11 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from murmura.swarm.state.abandoned import ABANDONED
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE
 
 EARLIER: Final = "earlier"
 """Has the checkpoints from before an amendment."""
-KEPT: Final = (FOLDER, WHOLE, EARLIER, f"{FOLDER}-given-up")
+KEPT: Final = (FOLDER, WHOLE, EARLIER, ABANDONED, f"{FOLDER}-given-up")
 """Folders of a run that hold checkpoints."""
 
 

@@ -9,7 +9,7 @@ A step of the run is one global batch, whoever trains it. In addition to the rul
     empty outer gradient. Nobody waits for its download: rounds grow longer until it has caught up.
   - A peer on standby fetches nothing until its pause or the run ends.
   - After a missed round a peer asks where the others are, and retries. After `_RETRIES` it
-    continues alone; if that forks the run, the smaller side gives way as usual.
+    continues alone; if that forks the run, one side gives way as usual.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ from murmura.protocols.collective.messages import (
     Overtaken,
     PeerStatus,
     RoundBegins,
+    Stance,
 )
 from murmura.protocols.collective.plan import (
     OuterRates,
@@ -201,7 +202,8 @@ class AdaptiveCollective(Collective):
     def _members(self) -> list[PeerID]:
         """Return the other members of the plan that are still in the run."""
         names = {share.name for share in self.plan.shares}
-        return [peer for peer in self.contacts if not names or member_name(peer) in names]
+        peers = (peer for peer in self.contacts if peer not in self.progress.apart)
+        return [peer for peer in peers if not names or member_name(peer) in names]
 
     @property
     def _is_over(self) -> bool:
@@ -282,17 +284,21 @@ class AdaptiveCollective(Collective):
         self._heard[peer] = call  # it may be for a state that we are about to have
         if self._is_over or call.line in fragment.lines[1:]:
             return super()._called(now_s, peer, call)
-        if call.line != fragment.line and (fragment.round == "none" or peer not in self._members()):
+        is_in_step = fragment.round != "none" and peer in self._members() and not self.is_outside
+        if call.line != fragment.line and not is_in_step:
             self.progress.doubt(now_s)
         return ()
 
-    def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
-        if self.ready and len(status.fragments) == 1 and self._ignores(status):
+    def _status_answered(
+        self, peer: PeerID, status: PeerStatus, stance: Stance
+    ) -> Sequence[CollectiveEffect]:
+        is_donor = peer in self.progress.repairs.get(0, ())
+        if self.ready and len(status.fragments) == 1 and not is_donor and self._ignores(status):
             # Peers in step with us must count, or one Byzantine peer would outvote them.
             if status.step and self._is_alongside(status):
                 self.progress.alongside.add(peer)
             status = PeerStatus(0, ())
-        return super()._status_answered(peer, status)
+        return super()._status_answered(peer, status, stance)
 
     def _ignores(self, status: PeerStatus) -> bool:
         """Rounds may be shorter than a poll, so a different state is not always news."""
@@ -355,12 +361,11 @@ class AdaptiveCollective(Collective):
                 if peer not in fragment.group and now_s < said[1] + _JOINING_S
             }
 
-    def _adopted(self, fragment: Fragment, taken: Taken, *, counted: bool) -> None:
-        super()._adopted(fragment, taken, counted=counted)
+    def _adopted(self, index: int, taken: Taken, *, counted: bool) -> None:
+        super()._adopted(index, taken, counted=counted)
+        fragment = self._fragment
         fragment.plan, fragment.group, fragment.trained = taken.plan, (), max(0, fragment.trained)
         self.step = min(self.budget.steps, max(taken.version, self._first_plan.version - 1))
-        if not self._is_over:  # our own side of a fork may have been further
-            fragment.round_version, fragment.cancelled, fragment.called_to = taken.version, 0, 0
         if counted:
             self.workload.averaged()
         else:

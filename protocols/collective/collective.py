@@ -9,6 +9,8 @@ Rules:
   - A missed round changes nothing, and its work is part of the next outer gradient. The peer asks
     for the members' status and adopts their outer state if it is newer (`progress`). Until then it
     stops at the next round's step, so that it leads nobody past a round.
+  - A clearly further state prevails even against a majority, if it passes a test (`rivals`). A peer
+    that adopts an older state returns to its step.
   - A rejected mean counts as a missed round. The shell removes suspended peers from the contacts
     (`trust`).
   - A member that starts a round announces it. Peers with enough local steps join at once and skip
@@ -44,11 +46,13 @@ from murmura.protocols.collective.events import (
     AdoptState,
     ApplyMean,
     BeginRound,
+    BitsDiffer,
     CancelRound,
     CollectiveEffect,
     CollectiveEvent,
     DropMean,
     Job,
+    LeadClaimed,
     MeanApplied,
     MeanArrived,
     MeanRejected,
@@ -75,8 +79,11 @@ from murmura.protocols.collective.messages import (
     Overtaken,
     PeerStatus,
     RoundBegins,
+    Stance,
 )
-from murmura.protocols.collective.progress import PeerProgress, Taken
+from murmura.protocols.collective.progress import POLL_S, PeerProgress, Taken
+from murmura.protocols.collective.recipe import ROUNDS_MIN
+from murmura.protocols.collective.rivals import Rivals
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.stopping import Stopping
@@ -120,6 +127,7 @@ class Collective:
       halts: see `Divergence`.
       has_data: without data a peer never trains, and is ready only with the run's final state.
       is_known: see `PeerProgress`.
+      is_member: see `Rivals`. None if the shell cannot test a state, so that the head count decides.
       step: the local steps that the initial state includes.
       fragments: the history of each fragment; None starts from the run's initial parameters.
     """
@@ -137,6 +145,7 @@ class Collective:
         halts: bool = False,
         has_data: bool = True,
         is_known: Callable[[PeerID], bool] = lambda peer: True,
+        is_member: Callable[[PeerID], bool] | None = None,
         step: int = 0,
         fragments: Sequence[Fragment] | None = None,
     ) -> None:
@@ -151,7 +160,22 @@ class Collective:
         self.step = step
         self.fragments = list(fragments or (Fragment() for _ in range(schedule.fragments)))
         self.contacts: tuple[PeerID, ...] = ()
-        self.progress = PeerProgress(own, rng=rng, is_known=is_known, lead_max=2 * spec.local_steps)
+        self.round_steps = spec.local_steps
+        """A lead of more steps is clearly more work."""
+        if spec.recipe:
+            self.round_steps = min(spec.local_steps, max(1, schedule.steps // ROUNDS_MIN))
+        rivals = None
+        if is_member is not None:
+            rivals = Rivals(lead=self.round_steps, steps=schedule.steps, is_member=is_member)
+        self.progress = PeerProgress(
+            own,
+            rng=rng,
+            is_known=is_known,
+            lead_max=2 * spec.local_steps,
+            rivals=rivals,
+            # Without a recipe, a round waits this long for every peer in the DHT.
+            awaits_rounds=bool(spec.recipe) or spec.gather_floor_s <= POLL_S,
+        )
         self._job: Job | None = None
         self.divergence = Divergence(halts=halts)
         self._broken = 0
@@ -250,7 +274,9 @@ class Collective:
                     self.progress.doubt(now_s)  # they may come from another partition
                 self.contacts = tuple(sorted(found))
                 return ()
-            case Received():
+            case Received(_, peer, message):
+                if isinstance(message, RoundBegins | Joining):
+                    self._saw_line(peer, message.line)
                 return self._received(event)
             case DrainWanted(now_s):
                 self._leaving_at_s = min(self._leaving_at_s, now_s + _DRAIN_S)
@@ -262,8 +288,14 @@ class Collective:
                 return self._mean_arrived(event)
             case RoundMissed():
                 return self._round_missed(event)
-            case StatusAnswered(_, peer, status):
-                return self._status_answered(peer, status)
+            case StatusAnswered(_, peer, status, stance):
+                return self._status_answered(peer, status, stance)
+            case LeadClaimed(now_s, peer):
+                self.progress.claimed(now_s, peer)
+                return ()
+            case BitsDiffer(now_s, index, donors):
+                self.progress.differs(now_s, index, donors)
+                return ()
             case StatusFailed(_, peer):
                 self.progress.failed(peer)
                 return ()
@@ -303,6 +335,10 @@ class Collective:
                 return [e for i in averaged if self._stopping.wanted for e in self._cancel(i)]
             case _:
                 raise LocalProtocolError("the shell answers this message by itself")
+
+    def _saw_line(self, peer: PeerID, line: bytes) -> None:
+        if self.progress.rivals and any(line in fragment.lines for fragment in self.fragments):
+            self.progress.rivals.rejoined(peer)
 
     def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
         """Handle a member's announcement of a round, which we join as early as we may."""
@@ -382,10 +418,12 @@ class Collective:
         self.missed_in_row += 1
         self.progress.doubt(now_s)
 
-    def _status_answered(self, peer: PeerID, status: PeerStatus) -> Sequence[CollectiveEffect]:
+    def _status_answered(
+        self, peer: PeerID, status: PeerStatus, stance: Stance
+    ) -> Sequence[CollectiveEffect]:
         if status.fragments and len(status.fragments) != len(self.fragments):
             return [Blame(peer, f"reports that the model has {len(status.fragments)} fragments")]
-        self.progress.answered(peer, status)
+        self.progress.answered(peer, status, stance)
         return ()
 
     # --- work on the model ---
@@ -409,7 +447,7 @@ class Collective:
             case StateAdopted(_, index, finite):
                 taken = self.progress.adopted(index, finite=finite)
                 if finite and isinstance(job, AdoptState):
-                    self._adopted(self.fragments[index], taken, counted=job.counted)
+                    self._adopted(index, taken, counted=job.counted)
             case OuterTaken(_, index):
                 self.fragments[index].trained = 0
             case RolledBack():
@@ -420,7 +458,8 @@ class Collective:
                     fragment.trained = 0
         return ()
 
-    def _adopted(self, fragment: Fragment, taken: Taken, *, counted: bool) -> None:
+    def _adopted(self, index: int, taken: Taken, *, counted: bool) -> None:
+        fragment = self.fragments[index]
         fragment.adopt(taken.version, taken.lines, counted=counted)
         self.divergence.retry()
         self.rejected_in_row = 0
@@ -428,6 +467,11 @@ class Collective:
             fragment.trained = 0
         if self._ended_without_us(fragment):
             self.step = self._schedule.steps
+        elif taken.version < self._schedule.steps:
+            # Continue with the members' next round. Our own count may be behind it, or ahead.
+            fragment.round_version, fragment.cancelled, fragment.called_to = taken.version, 0, 0
+            due = self._schedule.next_due(index, max(taken.version, taken.step - 1))
+            self.step = max(taken.version, min(self.step, due))
 
     def _ended_without_us(self, fragment: Fragment) -> bool:
         return fragment.version >= self._schedule.steps > fragment.round_version
@@ -543,7 +587,8 @@ class Collective:
         fragment.begin(version=version, step=self.step)
         # An empty outer gradient counts as one step, so that the peer can complete a group.
         weight = min(max(1, fragment.trained), int(self._spec.averaging.weight_max))
-        alone = not self.contacts or self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
+        alone = all(peer in self.progress.apart for peer in self.contacts)
+        alone |= self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
         return BeginRound(index, version, fragment.line, weight, alone)
 
     def _due(self) -> list[int]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final, Literal, TypeAlias
 
-from murmura.protocols.collective.messages import PeerStatus
+from murmura.protocols.collective.messages import PeerStatus, Stance
 from murmura.protocols.collective.plan import OuterRates, Plan
 from murmura.protocols.core import (
     Blame,
@@ -19,6 +19,9 @@ from murmura.protocols.core import (
     Trained,
 )
 from murmura.protocols.ids import PeerID
+
+Contest: TypeAlias = Literal["", "further", "behind"]
+"""A state that is clearly further than ours, or clearly behind, must be compared with it by loss."""
 
 # --- events ---
 
@@ -96,6 +99,25 @@ class StatusAnswered:
     now_s: float
     peer: PeerID
     status: PeerStatus
+    stance: Stance = "open"
+    """Toward our state, if that is clearly further than its own."""
+
+
+@dataclass(frozen=True, slots=True)
+class LeadClaimed:
+    """A peer says that its state is clearly further than ours."""
+
+    now_s: float
+    peer: PeerID
+
+
+@dataclass(frozen=True, slots=True)
+class BitsDiffer:
+    """Our outer state has the lineage hash of these members' state, and other bits."""
+
+    now_s: float
+    fragment: int
+    donors: tuple[PeerID, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +150,8 @@ class StateFailed:
     now_s: float
     fragment: int
     peer: PeerID
+    was_tested: bool = False
+    """It arrived, and failed the loss test."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +191,8 @@ CollectiveEvent: TypeAlias = (
     | RolledBack
     | StatusAnswered
     | StatusFailed
+    | LeadClaimed
+    | BitsDiffer
     | StateFetched
     | StateFailed
     | StateAdopted
@@ -278,6 +304,9 @@ class FetchState:
     """Other members that report the same state. Most of them must confirm it."""
     line: bytes = b""
     """The lineage hash of that state. What is fetched must have it in its recent history."""
+    contest: Contest = ""
+    repairs: bool = False
+    """Our bits are wrong, so the state cannot be derived from ours."""
 
 
 @dataclass(frozen=True, slots=True)

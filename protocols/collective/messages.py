@@ -15,7 +15,7 @@ Tags are part of the wire form: adding a message adds a tag, an old tag never ch
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
 
 from murmura.protocols.collective.settings import FRAGMENTS_MAX
 from murmura.protocols.errors import RemoteProtocolError
@@ -26,6 +26,8 @@ FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 Line = Annotated[bytes, Size(16, 16)]
 """A lineage hash. It identifies a fragment's outer state by the rounds that produced it."""
 HISTORY_MAX: Final = 8
+Stance: TypeAlias = Literal["open", "stranger", "refused"]
+"""Toward a clearly further state: it will be tested, its holder is unknown, or it has failed."""
 
 
 @dataclass(frozen=True, slots=True)

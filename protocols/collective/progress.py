@@ -8,7 +8,8 @@
 | asking | up to `ASKED_MAX` members report their status |
 | fetching | downloads the majority's outer state by fragment, then polls again until it has caught up |
 
-A fetched state is adopted between jobs, when its fragment is in no round.
+A fetched state is adopted between jobs, when its fragment is in no round. Rounds continue while a
+contested state is fetched (`rivals`), so that a false claim stalls nobody.
 """
 
 from __future__ import annotations
@@ -22,12 +23,14 @@ from typing import Final, Literal
 from murmura.protocols.collective.events import (
     AskStatus,
     CollectiveEffect,
+    Contest,
     FetchState,
     StateFailed,
     StateFetched,
 )
-from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
+from murmura.protocols.collective.messages import FragmentStatus, PeerStatus, Stance
 from murmura.protocols.collective.plan import Plan
+from murmura.protocols.collective.rivals import Rivals
 from murmura.protocols.collective.verdicts import Verdict, judge, step_of
 from murmura.protocols.ids import PeerID
 
@@ -60,6 +63,20 @@ class Taken:
     lines: tuple[bytes, ...]
     has_ours: bool
     plan: Plan | None = None
+    step: int = 0
+    """The step that its holders reported."""
+
+
+@dataclass(slots=True)
+class _Wanted:
+    """The state that the last poll chose for a fragment."""
+
+    verdict: Verdict
+    donors: list[PeerID]
+    """The members left to fetch it from."""
+    instead_of: bytes
+    """Our lineage hash when it was chosen."""
+    step: int
 
 
 class PeerProgress:
@@ -69,6 +86,8 @@ class PeerProgress:
       is_known: tells whether a member has contributed work. Polls prefer such members, so that
         Sybil identities cannot outvote them.
       lead_max: how many steps a single member may claim beyond the state that it has.
+      rivals: None if only the head count decides.
+      awaits_rounds: let the members' round end before fetching, because it does not wait for us.
     """
 
     def __init__(
@@ -78,7 +97,11 @@ class PeerProgress:
         rng: random.Random,
         is_known: Callable[[PeerID], bool] = lambda peer: True,
         lead_max: int = 1 << 62,
+        rivals: Rivals | None = None,
+        awaits_rounds: bool = True,
     ) -> None:
+        self.rivals = rivals
+        self._awaits_rounds = awaits_rounds
         self._lead_max = lead_max
         self._own = own
         self._rng = rng
@@ -90,12 +113,11 @@ class PeerProgress:
         self._answers: dict[PeerID, PeerStatus] = {}
         self.alongside: set[PeerID] = set()
         """Members whose answers to this poll were left out, because they train in step with us."""
-        self._donors: dict[int, list[PeerID]] = {}
-        """By fragment: the members left to fetch from."""
-        self._holders: dict[int, tuple[PeerID, ...]] = {}
-        """By fragment: all members that reported the wanted state."""
-        self._lines: dict[int, tuple[bytes, bytes]] = {}
-        """By fragment: the lineage hash of the wanted state, and ours when it was chosen."""
+        self._voters: set[PeerID] = set()
+        """The random sample of this poll. Others were asked at their own request."""
+        self._wanted: dict[int, _Wanted] = {}
+        self.repairs: dict[int, tuple[PeerID, ...]] = {}
+        """By fragment: the members whose bits must replace ours."""
         self._behind: dict[int, tuple[bytes, ...]] = {}
         """The fragments that are behind in the last poll, with the members' state and its parent."""
         self._groups: dict[int, Collection[PeerID]] = {}
@@ -137,13 +159,25 @@ class PeerProgress:
             self._state = "waiting"
             self.wake_at_s = now_s + DOUBT_S
 
+    def claimed(self, now_s: float, peer: PeerID) -> None:
+        """Poll a peer that says it is clearly further, if its state could be adopted."""
+        if self.rivals and self.rivals.claimed(now_s, peer):
+            self.doubt(now_s)
+
+    def differs(self, now_s: float, fragment: int, donors: tuple[PeerID, ...]) -> None:
+        """Fetch these members' state even if it has our lineage hash."""
+        self.repairs[fragment] = donors
+        self.doubt(now_s)
+
     # --- responses ---
 
-    def answered(self, peer: PeerID, status: PeerStatus) -> None:
+    def answered(self, peer: PeerID, status: PeerStatus, stance: Stance = "open") -> None:
         """Record a member's status."""
         if self._state == "asking" and peer in self._asked:
             self._asked.discard(peer)
             self._answers[peer] = status
+            if self.rivals:
+                self.rivals.answered(peer, stance)
 
     def failed(self, peer: PeerID) -> None:
         """Record that a member did not respond."""
@@ -155,23 +189,46 @@ class PeerProgress:
         self._overtaken |= {(peer, fragment) for peer in group if peer in self._answers}
         if self._behind.get(fragment, ())[:1] == (line,):
             del self._behind[fragment]
-            self._donors.pop(fragment, None)
+            if fragment in self._wanted:
+                self._wanted[fragment].donors.clear()
 
     def fetched(self, event: StateFetched | StateFailed) -> None:
         """Record the result of a fetch."""
         if self._fetching != event.fragment:
             return
         self._fetching = None
+        wanted = self._wanted[event.fragment]
         # The source may have advanced since it reported that state.
-        if isinstance(event, StateFetched) and self._lines[event.fragment][0] in event.lines:
+        if isinstance(event, StateFetched) and wanted.verdict.line in event.lines:
             self._fetched[event.fragment] = Taken(
-                event.version, event.lines, event.has_ours, event.plan
+                event.version, event.lines, event.has_ours, event.plan, wanted.step
             )
-            self._donors.pop(event.fragment, None)
+            wanted.donors.clear()
+            if wanted.verdict.contest:
+                self._behind[event.fragment] = event.lines[:2]
+        elif self.rivals and wanted.verdict.contest:
+            was_tested = isinstance(event, StateFailed) and event.was_tested
+            self.rivals.failed(event.now_s, [event.peer], was_tested=was_tested)
+            for contested in self._wanted.values():  # the test covers all fragments
+                if contested.verdict.contest:
+                    contested.donors.clear()
+        elif isinstance(event, StateFailed) and not wanted.donors:
+            self.repairs.pop(event.fragment, None)  # until the next comparison
 
     def to_adopt(self, fragment: int, mine: FragmentStatus) -> Taken | None:
-        """Return the fetched state to adopt. It is dropped if ours has changed since the poll."""
-        if fragment in self._fetched and self._lines[fragment][1] != mine.lines[0]:
+        """Return the fetched state to adopt. It is dropped if ours has changed since the poll.
+
+        A contested one is dropped only if we have reached it.
+        """
+        if (taken := self._fetched.get(fragment)) is None:
+            return None
+        wanted = self._wanted[fragment]
+        is_valid: dict[Contest, bool] = {
+            "": wanted.instead_of == mine.lines[0],
+            "further": taken.version > mine.version,
+            "behind": True,
+        }
+        if not is_valid[wanted.verdict.contest]:
             del self._fetched[fragment]
         return self._fetched.get(fragment)
 
@@ -181,6 +238,10 @@ class PeerProgress:
         self._has_adopted = finite
         if finite:
             self._groups.pop(fragment, None)
+            self.repairs.pop(fragment, None)
+            self.step = 0  # it may be that of another lineage
+            if self.rivals:
+                self.rivals.adopted()
         return self._fetched.pop(fragment)
 
     # --- queries and effects ---
@@ -189,6 +250,11 @@ class PeerProgress:
     def settled(self) -> bool:
         """Whether no poll or fetch is pending."""
         return self._state == "idle"
+
+    @property
+    def apart(self) -> Mapping[PeerID, int]:
+        """See `Rivals.apart`."""
+        return self.rivals.apart if self.rivals else {}
 
     @property
     def is_fetching(self) -> bool:
@@ -216,11 +282,12 @@ class PeerProgress:
         if self._state in ("waiting", "idle") and now_s >= self.wake_at_s:
             return self._question(now_s, contacts)
         if self._state == "asking" and (not self._asked or now_s >= self.wake_at_s):
-            self._conclude(mine)
+            self._conclude(now_s, mine)
         return self._fetch(now_s) if self._state == "fetching" else []
 
     def _question(self, now_s: float, contacts: Sequence[PeerID]) -> list[CollectiveEffect]:
-        if not contacts:
+        claimants = sorted(self.rivals.claimants) if self.rivals else []
+        if not (contacts or claimants):
             self._forget_step_if_behind()
             self._rest(now_s)
             return []
@@ -232,45 +299,71 @@ class PeerProgress:
         known = [peer for peer in contacts if self._is_known(peer)]
         among = known if len(known) >= KNOWN_MIN else contacts
         asked = self._rng.sample(list(among), min(ASKED_MAX, len(among)))
+        self._voters = set(asked)
+        asked += [peer for peer in claimants if peer not in self._voters]
         self._asked = set(asked)
+        if self.rivals:
+            self.rivals.polling()
         self.wake_at_s = now_s + ANSWERS_WAIT_S
         return [AskStatus(peer) for peer in asked]
 
-    def _conclude(self, mine: Sequence[FragmentStatus]) -> None:
+    def _conclude(self, now_s: float, mine: Sequence[FragmentStatus]) -> None:
         """Decide what to fetch, once all members have responded or timed out."""
         said = {peer: found for peer, found in self._answers.items() if found.fragments}
         self._forget_step_if_behind()
-        step = step_of(said)
-        if len(said) == 1 and any(own.version for own in mine):
-            (status,) = said.values()
-            shown = max(fragment.version for fragment in status.fragments)
-            step = min(step, shown + self._lead_max)
-        self.step = max(self.step, step)
         self._behind.clear()
+        self._wanted.clear()
         self.rounds.clear()
         for index, own in enumerate(mine):
             found = {
                 peer: self._current(peer, index, status.fragments[index], own)
                 for peer, status in said.items()
             }
-            verdict = judge(
-                self._own, own, found, counts=self._counts, alongside=len(self.alongside)
-            )
-            if verdict is None:
+            verdict = self._judge(now_s, index, own, found)
+            if verdict is None or verdict.contest:
                 waiting = [s.round for s in found.values() if s.lines[0] == own.lines[0]]
                 if any(waiting):
                     self.rounds[index] = max(waiting)
-                continue
-            self._behind[index] = found[verdict.donors[0]].lines[:2]
-            if self._polls < POLLS_MAX and self._waits_for_round(index, verdict, found):
-                continue
-            donors = list(verdict.donors)
-            self._rng.shuffle(donors)
-            self._donors[index] = donors
-            self._holders[index] = tuple(donors)
-            self._lines[index] = verdict.line, own.lines[0]
+            else:
+                self._behind[index] = found[verdict.donors[0]].lines[:2]
+            if verdict is not None and not self._waits_for_round(index, verdict, found):
+                donors = list(verdict.donors)
+                self._rng.shuffle(donors)
+                step = step_of({peer: said[peer] for peer in donors})
+                verdict = replace(verdict, donors=tuple(donors))
+                self._wanted[index] = _Wanted(verdict, donors, own.lines[0], step)
+        self._follow_step({p: s for p, s in said.items() if p in self._voters}, mine)
         self._state = "fetching"
         self.wake_at_s = math.inf  # the shell's deadline bounds a fetch
+
+    def _judge(
+        self, now_s: float, index: int, own: FragmentStatus, found: Mapping[PeerID, FragmentStatus]
+    ) -> Verdict | None:
+        votes = {peer: status for peer, status in found.items() if peer in self._voters}
+        verdict = judge(self._own, own, votes, counts=self._counts, alongside=len(self.alongside))
+        if self.rivals and self._counts:
+            verdict = self.rivals.overrule(now_s, verdict, own, found)
+        donors = [peer for peer in self.repairs.get(index, ()) if peer in found]
+        donors = [peer for peer in donors if found[peer].lines[0] == own.lines[0]]
+        return verdict or (Verdict(own.lines[0], tuple(donors)) if donors else None)
+
+    def _follow_step(
+        self, said: Mapping[PeerID, PeerStatus], mine: Sequence[FragmentStatus]
+    ) -> None:
+        """A step counts only with a state that we have or are about to adopt."""
+        if self.rivals and not self._behind:
+            rivals, version = self.rivals, mine[0].version
+            said = {
+                peer: status
+                for peer, status in said.items()
+                if not rivals.is_further(status.fragments[0].version, version)
+            }
+        step = step_of(said)
+        if len(said) == 1 and any(own.version for own in mine):
+            (status,) = said.values()
+            shown = max(fragment.version for fragment in status.fragments)
+            step = min(step, shown + self._lead_max)
+        self.step = max(self.step, step)
 
     def _current(
         self, peer: PeerID, index: int, theirs: FragmentStatus, own: FragmentStatus
@@ -292,6 +385,8 @@ class PeerProgress:
 
         At most one round is awaited, and never that of a single member, which is waiting for us.
         """
+        if not self._awaits_rounds or self._polls >= POLLS_MAX or verdict.contest:
+            return False
         rounds = [found[peer].round for peer in verdict.donors if found[peer].round]
         if len(rounds) < 2 or 2 * len(rounds) <= len(verdict.donors):
             return False
@@ -302,13 +397,13 @@ class PeerProgress:
         """Fetch the next fragment from its next source. When none is left, poll again if behind."""
         if self._fetching is not None:
             return []
-        for index, donors in self._donors.items():
-            if donors:
+        for index, wanted in self._wanted.items():
+            if wanted.donors:
                 self._fetching = index
-                donor = donors.pop()
-                others = tuple(peer for peer in self._holders[index] if peer != donor)
-                return [FetchState(donor, index, others[:WITNESSES_MAX], self._lines[index][0])]
-        self._donors.clear()
+                donor, verdict = wanted.donors.pop(), wanted.verdict
+                others = tuple(peer for peer in verdict.donors if peer != donor)[:WITNESSES_MAX]
+                repairs = index in self.repairs
+                return [FetchState(donor, index, others, verdict.line, verdict.contest, repairs)]
         if self._fetched:
             return []  # they are adopted first
         if not self._behind:
@@ -328,3 +423,5 @@ class PeerProgress:
         self._awaited.clear()
         self._behind.clear()
         self.wake_at_s = now_s + CHECK_S
+        if self.rivals and self.rivals.claimants:
+            self.doubt(now_s)

@@ -84,6 +84,17 @@ STATE_MARGIN: Final = Margin(0.25, 0.1)
 STATE_RATIO_MAX: Final = 100.0
 """The size of a fetched state's parameters and momentum, over the limit of one update."""
 
+CONTEST_BATCHES: Final = 8
+_GAIN_PER_DOUBLING: Final = 0.005
+"""The share by which twice the steps must lower the loss. Language models gain about 3%."""
+
+
+def shows_more_work(further: tuple[int, float], other: tuple[int, float]) -> bool:
+    """Tell whether a model's loss is as low as its lead demands. Each is a step and a loss."""
+    doublings = math.log2(max(1.0, further[0] / max(1, other[0])))
+    return further[1] < other[1] * (1 - _GAIN_PER_DOUBLING * doublings)
+
+
 _TESTED_SHARE: Final = 1 / 16
 """The tested share of a round's samples. At a third of a step per forward pass, this adds 2%."""
 

@@ -2,7 +2,7 @@
 
 A peer that missed a round finds the others ahead on its own lineage, and follows them. After a
 partition the lineages differ, and the smaller side adopts the larger one's state. A single
-Byzantine member cannot outvote several that agree with us.
+Byzantine member cannot outvote several that agree with us. `rivals` may overrule this head count.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from murmura.protocols.collective.events import Contest
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
 from murmura.protocols.ids import PeerID
 
@@ -23,6 +24,7 @@ class Verdict:
     line: bytes
     """Its lineage hash."""
     donors: tuple[PeerID, ...]
+    contest: Contest = ""
 
 
 def judge(

@@ -26,7 +26,6 @@ from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.info import OUTER
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.throughput import Throughput
 from murmura.swarm.learner.learner import TrainedBatch
@@ -116,7 +115,6 @@ class AdaptivePeer(CollectivePeer):
 
     def _dispatch(self, event: CollectiveEvent) -> None:
         if isinstance(event, StateAdopted) and event.finite:
-            self._averager.core.rewind(f"{OUTER}/0")
             self._throughput.jumped()
         before = self.core.plan
         super()._dispatch(event)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -11,6 +12,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.collective.ancestry import Ancestry
 from murmura.protocols.collective.events import StepWork
 from murmura.protocols.collective.fragments import Schedule, cut
 from murmura.protocols.collective.messages import HISTORY_MAX
@@ -27,6 +29,7 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.quota import Quota
+from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.verification.probation import NAME_BYTES
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.method import OuterMethod
@@ -41,6 +44,7 @@ MOMENTUM: Final = "momentum"
 PLAN: Final = "plan"
 LINES: Final = "lines"
 MEMBERS: Final = "members"
+ANCESTRY: Final = "ancestry"
 _LINE_BYTES: Final = 16
 _MEMBER_BYTES: Final = NAME_BYTES
 
@@ -89,6 +93,7 @@ class Holder:
         self.outer = (method or method_named(spec.method))(spec, self.fragments, learner.flat)
         self.histories = [History() for _ in names]
         """Updated on the compute thread together with the outer state."""
+        self.ancestry = Ancestry.of(0, FIRST_LINE)
         self.step = 0
         """The run's step, copied from the core so that it survives a restart of the core."""
         self.trained = [0] * len(names)
@@ -186,6 +191,11 @@ class Holder:
         if proposal is not None:
             self.outer.settle(fragment, proposal)
         self.histories[fragment] = history
+        if fragment == 0:
+            self.ancestry = self.ancestry.after(
+                *(history.version, history.lines[0], history.members),
+                is_new_group=history.members != before.members,
+            )
         kept = self.spec.kept_share(overlapped=overlapped)
         self.outer.mix_into(local, fragment, kept=kept, since=since)
 
@@ -321,7 +331,8 @@ class Holder:
         """Return the checkpoint metadata that `recall` restores."""
         members = [b"".join(history.members) for history in self.histories]
         plan = self.histories[0].plan
-        return {MEMBERS: members, **({PLAN: to_bytes(plan)} if plan else {})}
+        note = {MEMBERS: members, ANCESTRY: encode(self.ancestry)}
+        return note | ({PLAN: to_bytes(plan)} if plan else {})
 
     def recall(self, note: Mapping[str, Any]) -> None:
         """Restore what `note` returned. Checkpoints of earlier releases may lack any key."""
@@ -334,6 +345,10 @@ class Holder:
                 replace(history, members=tuple(_cut_names(joined)))
                 for history, joined in zip(self.histories, note[MEMBERS], strict=True)
             ]
+        first = self.histories[0]
+        self.ancestry = Ancestry.of(first.version, first.lines[0], first.members)
+        with suppress(KeyError, SchemaError):
+            self.ancestry = decode(Ancestry, note[ANCESTRY])
 
     @property
     def version(self) -> int:

@@ -49,6 +49,9 @@ INFO: Final = ModeInfo(
         Metric(key="group", help="Peers in the last round."),
         Metric(key="joined_early", counts=True, help="Rounds joined before all local steps."),
         Metric(key="adoptions", counts=True, help="Outer states adopted from members."),
+        Metric(
+            key="repairs", counts=True, help="Outer states replaced because their bits differed."
+        ),
         Metric(key="rollbacks", counts=True, help="Rollbacks to the outer parameters."),
         Metric(
             key="last_round_seconds",

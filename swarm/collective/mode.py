@@ -27,6 +27,7 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
 from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import counted
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.adaptive import AdaptivePeer
 from murmura.swarm.collective.holder import History, Holder
@@ -42,6 +43,7 @@ from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.checkpoint import latest_first
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.snapshot import expected_specs
@@ -58,6 +60,10 @@ _DISTRUSTED: Final = "the other members reject this node's updates: check it wit
 _CROWDED: Final = (
     "the run has more peers than `group_max` and no recipe: its groups train different models"
 )
+_SPLIT: Final = (
+    "the run is split: another model, of step {step:,}, is at {members}, and the side that is behind"
+    " cannot verify the other's lead; they merge when it has caught up"
+)
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
 
@@ -73,6 +79,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         super().__init__(context)
         self._spec = context.run.settings(CollectiveSpec)
         self._steps_trained = 0
+        self._abandoned: set[Abandoned] = set()
+        """What this process has left behind."""
         self._own: OwnModel | None = None
         """Checkpoints of the local model, with its steps since the last round. None if unusable."""
 
@@ -152,6 +160,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
                 left=self._left.set,
                 failed=self._stop_if_out_of_memory,
                 stopped=self._stopped,
+                abandons=functools.partial(self._abandons, resources),
+                adopted=functools.partial(self._adopted, resources),
             ),
             run_batch=self._run_batch,
             has_data=self._has_data,
@@ -216,6 +226,25 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             return  # `_finished` writes one checkpoint after all final rounds
         for part in self._outer_part():
             await self._offer(part, resources, last=last)
+
+    async def _abandons(self, resources: Resources, parted_at: int) -> None:
+        """Keep the outer state if the adopted lineage lacks more than a round of it."""
+        assert self._peer is not None
+        for part in self._outer_part():
+            steps = min(part.version, self._run.training.steps)
+            steps -= max(parted_at, self._run.origin.step)
+            if steps > self._peer.core.round_steps:
+                item = await self._context.keeper.abandon(part, resources.compute, steps=steps)
+                self._abandoned.add(item)
+                log.warning("%s", item.notice(has_owner=bool(self._run.security.owner_key)))
+
+    async def _adopted(self, resources: Resources, supersedes: bool) -> None:
+        """Later checkpoints of the old state must not be resumed or exported in place of the new one."""
+        if supersedes and self._model is not None:
+            step = min(self._model.version, self._run.training.steps)
+            await self._context.keeper.forget_from(step)
+            self._context.keeper.best.rewind(step)
+        await self._averaged(resources, last=supersedes)
 
     async def _stepped(self, resources: Resources) -> None:
         for part in self._own_part():
@@ -285,11 +314,20 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             in_run=progress.in_run and peer.core.ready,
             resting=peer.core.waits_for_peers > 0,
             problems=(*progress.problems, *self._round_problems()),
-            warnings=(_DISTRUSTED,)
-            if peer.screening and peer.screening.trust.is_distrusted
-            else (),
+            samples_trained=self._pace.samples_trained,
+            warnings=tuple(self._warnings(peer)),
         )
         return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
+
+    def _warnings(self, peer: CollectivePeer) -> Iterator[str]:
+        if peer.screening and peer.screening.trust.is_distrusted:
+            yield _DISTRUSTED
+        for item in self._context.keeper.abandoned:
+            if item in self._abandoned or item.step > peer.core.step:
+                yield item.notice(has_owner=bool(self._run.security.owner_key))
+        apart = peer.core.progress.apart
+        if versions := [apart[member] for member in peer.core.contacts if member in apart]:
+            yield _SPLIT.format(members=counted(len(versions), "member"), step=max(versions))
 
     def _round_problems(self) -> Iterator[str]:
         """Yield a problem if several rounds in a row were missed, or the run has outgrown one group."""
@@ -328,6 +366,15 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             status["suspects"] = peer.screening.suspects()
         return status | {
             "samples_trained": self._pace.samples_trained,
+            "abandoned": [
+                {
+                    "step": item.step,
+                    "steps": item.steps,
+                    "checkpoint": item.checkpoint and str(item.checkpoint),
+                }
+                for item in self._context.keeper.abandoned
+            ],
+            "repairs": peer.repairs,
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),

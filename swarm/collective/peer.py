@@ -20,7 +20,7 @@ from torch import Tensor
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
-from murmura.protocols.collective.collective import LAST_ROUNDS_MAX, Collective
+from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
     AdoptState,
     ApplyMean,
@@ -40,8 +40,6 @@ from murmura.protocols.collective.events import (
     RoundBegun,
     RoundMissed,
     StateAdopted,
-    StateFailed,
-    StateFetched,
     StatusAnswered,
     StatusFailed,
     Stopped,
@@ -50,6 +48,7 @@ from murmura.protocols.collective.events import (
     TrainStep,
 )
 from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.lineage import is_compared
 from murmura.protocols.collective.messages import (
     Joining,
     Leaving,
@@ -61,8 +60,6 @@ from murmura.protocols.collective.messages import (
     encode_message,
 )
 from murmura.protocols.collective.plan import report_of
-from murmura.protocols.collective.planner import check_plan_untrusted
-from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import (
     Blame,
     Left,
@@ -72,6 +69,7 @@ from murmura.protocols.core import (
 )
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run import ScriptDataSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
@@ -80,8 +78,10 @@ from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, Chunk
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
+from murmura.swarm.collective.fetching import Fetcher
+from murmura.swarm.collective.holder import History, Holder, member_name
 from murmura.swarm.collective.info import OUTER
+from murmura.swarm.collective.lineage import LINEAGE_SERVICE, Lineage
 from murmura.swarm.collective.replay import REPLAY_SERVICE, Replay, can_replay
 from murmura.swarm.collective.screening import VOTES_SERVICE, MeanRejectedError, Screening
 from murmura.swarm.hosting.errors import NonFiniteError
@@ -90,8 +90,7 @@ from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.part import Part
-from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
+from murmura.swarm.state.transfer import Snapshots
 from murmura.swarm.whole_model.peer import SHORT, Hooks, WholeModelPeer
 
 log = logging.getLogger(__name__)
@@ -100,7 +99,11 @@ COLLECTIVE_SERVICE: Final = "collective"
 _STATUS_S: Final = 8.0
 _MISSED_ALONE: Final = 2
 """Rounds missed in a row after which members that cannot be reached are not waited for."""
-_COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE)
+_COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE, LINEAGE_SERVICE)
+
+
+async def _do_nothing(_: object) -> None:
+    await trio.lowlevel.checkpoint()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -115,6 +118,10 @@ class CollectiveHooks(Hooks):
     finished: Callable[[], Awaitable[None]]
     """Called when the outer state is the run's final model. May wait."""
     stopped: Callable[[], None] = lambda: None
+    abandons: Callable[[int], Awaitable[None]] = _do_nothing
+    """Called before another lineage is adopted, with the last step that both share. May wait."""
+    adopted: Callable[[bool], Awaitable[None]] = _do_nothing
+    """Called after an adoption, with whether we have had another state of its version. May wait."""
 
 
 class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
@@ -152,6 +159,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._finished = False
         self._final_state: bytes | None = None
         """The lineage hashes of the state that was evaluated and saved as the run's result."""
+        screens = has_data and not run.security.verify
+        computes_loss = screens and not isinstance(run.data, ScriptDataSpec)
         self.core = self._new_core(
             rng=random.Random(context.rng.getrandbits(64)),
             founds=founds,
@@ -160,6 +169,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             halts=run_batch is None,
             has_data=has_data,
             is_known=holder.is_used,
+            is_member=self._is_member if computes_loss else None,
             step=holder.step,
             fragments=holder.kept(),
         )
@@ -177,16 +187,22 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         holder.maybe_submitted = {}
         self._rounds: dict[tuple[int, int], trio.CancelScope] = {}
         """Rounds in flight, by fragment and version."""
-        self._fetched: dict[int, tuple[dict[str, Tensor], History]] = {}
         self._outer_lock = trio.Lock()
         """Held while the outer state changes or is copied. Local steps do not need it."""
         self._snapshots = self._new_snapshots()
-        self._specs = [
-            expected_specs(holder.state(fragment, copy=False)[1])
-            for fragment in range(len(holder.fragments))
-        ]
         self.last_group: tuple[PeerID, ...] = ()
         self.replay = Replay(resources, holder, run.training.steps) if can_replay(holder) else None
+        self._lineage = Lineage(
+            context, resources, holder, self.core,
+            feed=self._driver.feed, suspended=lambda: self._suspended,
+        )  # fmt: skip
+        self._fetcher = Fetcher(
+            context, resources, holder,
+            lineage=self._lineage, replay=self.replay, outer_lock=self._outer_lock,
+        )  # fmt: skip
+        self._parted_at: int | None = None
+        """Of the lineage that is being left, until the core has the adopted state."""
+        self.repairs = 0
         self._codecs: dict[int, BlockCodec | None] = {}
         """By fragment: the outer method's codec in the current round."""
         self._past: dict[int, tuple[tuple[slice, ...], tuple[Chunk, ...]]] = {}
@@ -196,7 +212,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._found: tuple[PeerID, ...] = ()
         self.screening: Screening | None = None
         """None in a verified run, whose members recompute each other's work instead."""
-        if has_data and not run.security.verify:
+        if screens:
             self.screening = Screening(
                 context, resources, holder, averager,
                 start=self._start, changed=lambda: self.contacts_found(self._found),
@@ -220,6 +236,10 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     async def _open(self, nursery: trio.Nursery) -> None:
         await nursery.start(self._averager.run)
+        nursery.start_soon(self._lineage.run)
+
+    def _is_member(self, peer: PeerID) -> bool:
+        return self._holder.ancestry.until(member_name(peer)) is not None
 
     def _counts_on(self, peer: PeerID) -> bool:
         return peer in self.core.contacts
@@ -229,6 +249,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         answers = {
             COLLECTIVE_SERVICE: self.answer,
             STATE_SERVICE: self._answer_state,
+            LINEAGE_SERVICE: self._lineage.answer,
             VOTES_SERVICE: self.screening.answer if self.screening else None,
             REPLAY_SERVICE: self.replay.answer if self.replay else None,
         }
@@ -242,9 +263,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._found, suspended = peers, self._suspended
         if self.screening:
             self.screening.trust.found(peers)
-        self._averager.core.contacts.ignore(suspended)
+        self._exclude_from_rounds()
         self._averager.found(peers)
         super().contacts_found(tuple(peer for peer in peers if peer not in suspended))
+
+    def _exclude_from_rounds(self) -> None:
+        self._averager.core.contacts.ignore(self._suspended.union(self.core.progress.apart))
 
     @property
     def _suspended(self) -> frozenset[PeerID]:
@@ -270,7 +294,12 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
 
     def _dispatch(self, event: CollectiveEvent) -> None:
         super()._dispatch(event)
+        self._exclude_from_rounds()
         self._holder.step = self.core.step
+        if isinstance(event, StateAdopted) and self._parted_at is not None:
+            step = self._holder.histories[0].version
+            self._context.contributions.switch_lineage(parted_at=self._parted_at, step=step)
+            self._parted_at = None
         self._holder.trained = [fragment.trained for fragment in self.core.fragments]
         if self.core.finished != self._finished:
             self._finished = self.core.finished
@@ -348,6 +377,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             self._hooks.evaluated(await self._compute.run_own(self._holder.evaluate, self._retain))
         await self._hooks.finished()
         self._final_state = state
+        for fragment in range(len(self._holder.fragments)):
+            await self._compare_bits(fragment)
 
     async def _begin_round(self, wanted: BeginRound) -> None:
         fragment, now_s = wanted.fragment, trio.current_time
@@ -468,6 +499,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         if finite:
             self._advanced(fragment)
             await self._hooks.averaged()
+        if finite and len(history.members) > 1 and is_compared(history.lines[0]):
+            await self._compare_bits(fragment)
 
     def _advanced(self, fragment: int) -> None:
         if self.screening and fragment == 0:
@@ -491,22 +524,40 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
         self._driver.feed(OuterTaken(trio.current_time(), fragment))
 
     async def _adopt(self, fragment: int, counted: bool) -> None:
-        state, history = self._fetched.pop(fragment)
+        holder, state = self._holder, self._fetcher.fetched.pop(fragment)
+        history, before = state.history, holder.histories[fragment]
         submitted = self._submitted.pop(fragment, None) if counted else None
-        finite = True
+        ancestry, parted_at = (
+            state.joined(holder, self._context.me) if fragment == 0 else (None, None)
+        )
+        if parted_at is not None:
+            await self._hooks.abandons(parted_at)
         try:
             await self._change_outer(
-                functools.partial(self._holder.adopt, fragment, state, history, counted=submitted)
+                functools.partial(holder.adopt, fragment, state.tensors, history, counted=submitted)
             )
-            if self.screening and self.screening.trust.is_distrusted:  # the others reject our work
-                await self._compute.run_own(self._holder.take_outer, fragment)
-            if self.replay:
-                self.replay.adopted(fragment)
-            self._snapshots = self._new_snapshots()  # another lineage may repeat versions
         except NonFiniteError:
-            finite = False
-        self._driver.feed(StateAdopted(trio.current_time(), fragment, finite))
+            self._driver.feed(StateAdopted(trio.current_time(), fragment, finite=False))
+            self._advanced(fragment)
+            return
+        holder.ancestry = ancestry or holder.ancestry
+        if self.screening and self.screening.trust.is_distrusted:  # the others reject our work
+            await self._compute.run_own(holder.take_outer, fragment)
+        if self.replay:
+            self.replay.adopted(fragment)
+        # Another lineage may repeat versions.
+        self._snapshots, self._final_state = self._new_snapshots(), None
+        self._averager.core.rewind(f"{OUTER}/{fragment}")
+        self._lineage.adopted(fragment)
+        self.repairs += state.repairs
+        await self._hooks.adopted(state.repairs or history.version <= before.version)
+        self._parted_at = parted_at
+        self._driver.feed(StateAdopted(trio.current_time(), fragment, finite=True))
         self._advanced(fragment)
+
+    async def _compare_bits(self, fragment: int) -> None:
+        async with self._outer_lock:
+            self._lineage.compare(await self._codec.run_own(self._lineage.checksum, fragment))
 
     # --- members ---
 
@@ -530,7 +581,8 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             log.info("status request failed: peer=%s reason=%s", peer, error)
             self._driver.feed(StatusFailed(trio.current_time(), peer))
             return
-        self._driver.feed(StatusAnswered(trio.current_time(), peer, status))
+        stance = await self._lineage.stance_of(peer, status)
+        self._driver.feed(StatusAnswered(trio.current_time(), peer, status, stance))
 
     async def _answer_state(self, incoming: Incoming) -> Answer:
         return await self._snapshots.answer(incoming)
@@ -550,51 +602,6 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             live=functools.partial(self._holder.state, fragment, copy=False),
         )
 
-    async def _download(self, wanted: FetchState) -> tuple[dict[str, Tensor], History]:
-        fragment = wanted.fragment
-        # Other library versions may initialize differently, so a new peer downloads if it can.
-        is_new = not (self.core.ready or self._holder.version)
-        if self.replay and (not is_new or self._holder.spec.is_zeroth_order):
-            async with self._outer_lock:
-                ours = self._holder.histories[fragment]
-                copied = await self._codec.run_own(self._holder.outer_copy)
-            if replayed := await self.replay.catch_up(wanted, ours, copied):
-                return replayed
-            del copied
-        fetch = Fetch(
-            self._caller, self._codec, self._specs[fragment],
-            part=f"{OUTER}/{fragment}", version=None, folder=self._context.folder,
-        )  # fmt: skip
-        state = await fetch.run([wanted.peer], witnesses=wanted.witnesses)
-        with self._caller.guard.blaming(wanted.peer):
-            return dict(state.tensors), history_untrusted(state.version, state.tensors)
-
     async def _fetch(self, wanted: FetchState) -> None:
-        """Fetch a fragment's outer state from a member."""
-        peer, fragment = wanted.peer, wanted.fragment
-        try:
-            tensors, history = await self._download(wanted)
-            with self._caller.guard.blaming(peer):
-                if history.version > self._context.run.training.steps + LAST_ROUNDS_MAX:
-                    raise RemoteProtocolError("an outer state from beyond the end of the run")
-                if history.plan:
-                    check_plan_untrusted(
-                        budget_of(self._context.run), history.plan, history.version
-                    )
-        except (FetchError, RemoteProtocolError) as error:
-            log.warning("outer state not fetched: peer=%s reason=%s", peer, error)
-            self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
-            return
-        screening = self.screening if self._holder.version or self.core.ready else None
-        if screening and not await screening.admits(wanted, tensors):
-            self._driver.feed(StateFailed(trio.current_time(), fragment, peer))
-            return
-        log.info("outer state fetched: fragment=%d step=%d", fragment, history.version)
-        self._fetched[fragment] = tensors, history
-        now_s = trio.current_time()
-        has_ours = member_name(self._context.me) in history.members
-        self._driver.feed(
-            StateFetched(
-                now_s, fragment, peer, history.version, history.lines, has_ours, history.plan
-            )
-        )
+        is_new = not (self.core.ready or self._holder.version)
+        self._driver.feed(await self._fetcher.fetch(wanted, self.screening, is_new=is_new))

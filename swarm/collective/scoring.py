@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
 import torch
 from torch import Tensor
 
-from murmura.protocols.collective.scores import OTHER_DATA, SAME_DATA, Margin
+from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAME_DATA, Margin
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.holder import Holder
 from murmura.swarm.hosting import spool
@@ -83,12 +83,24 @@ class Scorer:
 
     def is_worse(self, fragment: int, parameters: Tensor, margin: Margin) -> bool:
         """Tell whether other parameters of a fragment have a clearly higher loss than ours."""
-        outer, batch = self._holder.outer, self._new_batch()
+        return margin.is_exceeded(*self.losses({fragment: parameters}, batches=1))
+
+    def losses(
+        self, parameters: Mapping[int, Tensor], batches: int = CONTEST_BATCHES
+    ) -> tuple[float, float]:
+        """Return the loss of our outer parameters, and with these in place of their fragments."""
+        outer = self._holder.outer
         candidate = spool.clone(outer.parameters, None)
-        for span in outer.fragments.spans(fragment):
-            outer.fragments.scatter(parameters[span], fragment, candidate, span)
-            spool.release(parameters[span])
-        return margin.is_exceeded(self._loss(outer.parameters, batch), self._loss(candidate, batch))
+        for fragment, values in parameters.items():
+            for span in outer.fragments.spans(fragment):
+                outer.fragments.scatter(values[span], fragment, candidate, span)
+                spool.release(values[span])
+        ours = theirs = 0.0
+        for _ in range(batches):
+            batch = self._new_batch()
+            ours += self._loss(outer.parameters, batch) / batches
+            theirs += self._loss(candidate, batch) / batches
+        return ours, theirs
 
     def _stepped(self, fragment: int, update: Vector) -> Tensor:
         spans = self._holder.fragments.spans(fragment)

@@ -11,7 +11,7 @@ import logging
 import math
 import random
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -30,6 +30,7 @@ from murmura.protocols.collective.scores import (
     STATE_RATIO_MAX,
     Scale,
     probe_rows,
+    shows_more_work,
 )
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
@@ -196,6 +197,25 @@ class Screening:
             self.trust.suspend(wanted.peer, "its model was refused")
             self._update_suspended()
         return not is_bad
+
+    async def prefers(self, states: Sequence[Mapping[str, Tensor]], version: int) -> bool:
+        """Tell whether a model that is clearly further than ours, or clearly behind, replaces it.
+
+        Args:
+          states: of all fragments.
+        """
+        assert self._scorer is not None
+        for fragment, state in enumerate(states):
+            if await self._resources.codec.run_own(self._is_oversized, fragment, state):
+                return False
+        own_version = self._holder.histories[0].version
+        if version < own_version and not self._same_data:
+            return True  # our loss favours our own model, and the run needs our data
+        parameters = {fragment: state["parameters"] for fragment, state in enumerate(states)}
+        ours, theirs = await self._resources.compute.run_own(self._scorer.losses, parameters)
+        if version < own_version:
+            return not shows_more_work((own_version, ours), (version, theirs))
+        return shows_more_work((version, theirs), (own_version, ours))
 
     def advanced(self) -> None:
         self.trust.advanced()

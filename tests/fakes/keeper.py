@@ -7,11 +7,13 @@ from typing import Any
 import trio
 
 from murmura.protocols.ids import RunID
+from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.best import BestStore
 
 
 class NothingKept:
     enabled = False
+    abandoned = ()
 
     def __init__(self) -> None:
         self.best = BestStore(None, RunID(bytes(32)))
@@ -26,6 +28,13 @@ class NothingKept:
         await trio.lowlevel.checkpoint()
 
     async def forget(self, part: str) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def abandon(self, part: Any, compute: object, *, steps: int) -> Abandoned:
+        await trio.lowlevel.checkpoint()
+        return Abandoned(part.version, steps)
+
+    async def forget_from(self, version: int) -> None:
         await trio.lowlevel.checkpoint()
 
     async def scan(self, version_max: int | None = None) -> list[Any]:

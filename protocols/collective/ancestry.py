@@ -1,0 +1,100 @@
+"""Who has worked on an outer state, and where two lineages have parted.
+
+Recent lineage hashes cover only a few rounds. An `Ancestry` covers the whole run in little space,
+because a lineage forks only where its group changes. It follows the first fragment's rounds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+from murmura.protocols.collective.messages import Line
+from murmura.protocols.collective.plan import Name
+from murmura.protocols.schema import Natural, Size
+
+KEPT_MAX: Final = 512
+"""Periods, and members. Together they fit in the header of one answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """Consecutive rounds of one group. It lasts until the next period."""
+
+    since: Natural
+    """The version before its first round."""
+    line: Line
+    """The lineage hash after that round."""
+
+
+@dataclass(frozen=True, slots=True)
+class Contributor:
+    name: Name
+    until: Natural
+    """The version of its last round."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ancestry:
+    version: Natural = 0
+    periods: Annotated[tuple[Period, ...], Size(0, KEPT_MAX)] = ()
+    """Oldest first. Rounds of an earlier release may be missing."""
+    members: Annotated[tuple[Contributor, ...], Size(0, KEPT_MAX)] = ()
+    """In order of seniority."""
+
+    @classmethod
+    def of(cls, version: int, line: bytes, members: Collection[bytes] = ()) -> Ancestry:
+        """Return the ancestry of a state whose earlier rounds are unknown, or that has had none."""
+        return cls(version, (Period(version, line),), _listed(dict.fromkeys(members, version)))
+
+    def until(self, name: bytes) -> int | None:
+        """Return the version of a member's last round; None if it has been in none."""
+        return next((member.until for member in self.members if member.name == name), None)
+
+    def after(
+        self, version: int, line: bytes, group: Collection[bytes], *, is_new_group: bool
+    ) -> Ancestry:
+        """Return the ancestry of the state that a round has produced."""
+        periods = (*self.periods, Period(self.version, line)) if is_new_group else self.periods
+        members = _listed(self._by_name() | dict.fromkeys(group, version))
+        return Ancestry(version, periods[-KEPT_MAX:], members)
+
+    def parted_at(self, other: Ancestry, name: bytes) -> int | None:
+        """Return the last version that both lineages have; None if that cannot be told.
+
+        Args:
+          name: this peer's. Its last round in the other lineage stands in for missing periods.
+        """
+        latest, theirs, own = min(self.version, other.version), other._ends(), other.until(name)
+        if own == self.version:
+            return latest
+        for line, end in reversed(self._ends().items()):
+            if line in theirs:
+                return min(latest, end, theirs[line])
+        return None if own is None else min(latest, own)
+
+    def replaced_by(self, other: Ancestry, version: int, parted_at: int) -> Ancestry:
+        """Return the ancestry of an adopted state. Its holder's, `other`, may be a few rounds newer.
+
+        Our members stay known, so that no holder can erase them.
+        """
+        members = {name: min(until, parted_at) for name, until in self._by_name().items()}
+        members |= {name: min(until, version) for name, until in other._by_name().items()}
+        periods = tuple(period for period in other.periods if period.since <= version)
+        return Ancestry(version, periods, _listed(members))
+
+    def _by_name(self) -> dict[bytes, int]:
+        return {member.name: member.until for member in self.members}
+
+    def _ends(self) -> dict[bytes, int]:
+        ends = [*(period.since for period in self.periods[1:]), self.version]
+        return {period.line: end for period, end in zip(self.periods, ends, strict=False)}
+
+
+def _listed(members: Mapping[bytes, int]) -> tuple[Contributor, ...]:
+    """A full list keeps its senior half, so that new identities cannot push everybody out."""
+    listed = [Contributor(name, until) for name, until in members.items()]
+    seniors, others = listed[: KEPT_MAX // 2], listed[KEPT_MAX // 2 :]
+    recent = set(sorted(others, key=lambda member: -member.until)[: KEPT_MAX // 2])
+    return (*seniors, *(member for member in others if member in recent))

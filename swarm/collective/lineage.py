@@ -1,0 +1,184 @@
+"""The shell of the service `lineage`: what members tell each other beyond their status."""
+
+from __future__ import annotations
+
+import logging
+import random
+import zlib
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar, assert_never, cast
+
+import trio
+
+from murmura.protocols.collective.ancestry import Ancestry
+from murmura.protocols.collective.collective import Collective
+from murmura.protocols.collective.events import BitsDiffer, CollectiveEvent, LeadClaimed
+from murmura.protocols.collective.lineage import (
+    AncestryWanted,
+    Checksum,
+    Further,
+    Request,
+    StanceTaken,
+    prevailing,
+)
+from murmura.protocols.collective.messages import PeerStatus, Stance, decode_untrusted
+from murmura.protocols.collective.progress import ASKED_MAX
+from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.schema import encode
+from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.collective.holder import Holder
+from murmura.swarm.hosting.progress import advance
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.tensors.wire import bytes_of
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+LINEAGE_SERVICE: Final = "lineage"
+_CALL_S: Final = 8.0
+_COMPARE_S: Final = 5.0
+"""The delay of a comparison, in which the other members reach the same state."""
+_CHECKSUMS_KEPT: Final = 8
+
+
+class Lineage:
+    """One peer's side of the service.
+
+    Args:
+      feed: gives the core an event.
+      suspended: returns the members that this peer leaves out.
+    """
+
+    def __init__(
+        self,
+        context: RunContext,
+        resources: Resources,
+        holder: Holder,
+        core: Collective,
+        *,
+        feed: Callable[[CollectiveEvent], None],
+        suspended: Callable[[], Collection[PeerID]],
+    ) -> None:
+        self._me, self._caller = context.me, resources.caller
+        self._holder, self._core = holder, core
+        self._feed, self._suspended = feed, suspended
+        self._rng = random.Random(context.me)
+        self._checksums: deque[Checksum] = deque(maxlen=_CHECKSUMS_KEPT)
+        self._uncompared: dict[int, Checksum] = {}
+        """By fragment."""
+        self._is_due = trio.Event()
+
+    async def answer(self, incoming: Incoming) -> Answer:
+        request: Request = decode_untrusted(cast("Any", Request), incoming.message)
+        match request:
+            case AncestryWanted():
+                return Answer(encode(self._holder.ancestry))
+            case Further():
+                return Answer(encode(StanceTaken(self._stance_on(incoming.peer))))
+            case Checksum(fragment, line, value):
+                for own in self._checksums:
+                    if (own.fragment, own.line) == (fragment, line):
+                        if own.value != value and incoming.peer in self._core.contacts:
+                            self._compare_soon(own)
+                        return Answer(encode(own))
+                return Answer()
+            case _:
+                assert_never(request)
+
+    async def _ask(self, peer: PeerID, request: Request, shape: type[T]) -> T | None:
+        """Raises CALL_FAILURES."""
+        answer = await self._caller.call(peer, LINEAGE_SERVICE, encode(request), deadline_s=_CALL_S)
+        with self._caller.guard.blaming(peer):
+            return None if answer.message is None else decode_untrusted(shape, answer.message)
+
+    # --- other lineages ---
+
+    async def ancestry_of(self, peer: PeerID) -> Ancestry | None:
+        with suppress(*CALL_FAILURES):
+            return await self._ask(peer, AncestryWanted(), Ancestry)
+        return None
+
+    async def stance_of(self, peer: PeerID, status: PeerStatus) -> Stance:
+        """Tell a member if we are clearly further than it is, and return its stance on that."""
+        rivals, ours = self._core.progress.rivals, self._core.status
+        if rivals is None or not (status.step and status.fragments and ours.fragments):
+            return "open"
+        if not rivals.is_further(ours.fragments[0].version, status.fragments[0].version):
+            return "open"
+        try:
+            taken = await self._ask(peer, Further(), StanceTaken)
+        except PeerUnreachableError:
+            return "refused"  # an earlier release, which never follows a minority
+        except CALL_FAILURES:
+            return "open"
+        return taken.stance if taken else "open"
+
+    def _stance_on(self, peer: PeerID) -> Stance:
+        rivals = self._core.progress.rivals
+        if peer in self._suspended():
+            return "refused"
+        self._feed(LeadClaimed(trio.current_time(), peer))
+        return rivals.stance_on(peer) if rivals else "open"
+
+    # --- comparing bits ---
+
+    def checksum(self, fragment: int) -> Checksum:
+        """Read a fragment's outer parameters, which must not change meanwhile. In a thread."""
+        holder, value = self._holder, 0
+        for span in holder.fragments.spans(fragment):
+            block = holder.fragments.read(holder.outer.parameters, fragment, span)
+            value = zlib.crc32(bytes_of(block), value)
+            advance()
+        return Checksum(fragment, holder.histories[fragment].lines[0], value)
+
+    def compare(self, checksum: Checksum) -> None:
+        """Compare our checksum with those of the members."""
+        self._checksums.append(checksum)
+        self._compare_soon(checksum)
+
+    def adopted(self, fragment: int) -> None:
+        """Forget the checksums of bits that have been replaced."""
+        kept = (checksum for checksum in self._checksums if checksum.fragment != fragment)
+        self._checksums = deque(kept, maxlen=_CHECKSUMS_KEPT)
+
+    def _compare_soon(self, checksum: Checksum) -> None:
+        self._uncompared.setdefault(checksum.fragment, checksum)
+        if checksum.line == self._holder.histories[checksum.fragment].lines[0]:
+            self._uncompared[checksum.fragment] = checksum
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Compare until cancelled."""
+        while True:
+            await self._is_due.wait()
+            await trio.sleep(_COMPARE_S)
+            due, self._uncompared, self._is_due = self._uncompared, {}, trio.Event()
+            for own in due.values():
+                contacts = self._core.contacts
+                await self._compare(own, self._rng.sample(contacts, min(ASKED_MAX, len(contacts))))
+
+    async def _compare(self, own: Checksum, peers: Sequence[PeerID]) -> None:
+        group, found = self._core.fragments[own.fragment].group, dict[PeerID, int]()
+
+        async def ask(peer: PeerID) -> None:
+            theirs = None
+            with suppress(*CALL_FAILURES):
+                theirs = await self._ask(peer, own, Checksum)
+            if theirs or peer in group:  # silence counts for us, or one member could outvote all
+                found[peer] = (theirs or own).value
+
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                nursery.start_soon(ask, peer)
+        if own in self._checksums and (donors := prevailing(self._me, own.value, found)):
+            log.warning(
+                "this node's model differs from the other members', and is replaced by theirs:"
+                " fragment=%d members=%d",
+                own.fragment,
+                len(donors),
+            )
+            self._feed(BitsDiffer(trio.current_time(), own.fragment, donors))

@@ -1,0 +1,55 @@
+"""Checkpoints of work that a node had to leave behind when it adopted another lineage. No torch here.
+
+abandoned/391-369/outer/0000-000000000391.json   the state of step 391, with 369 steps that the run lacks
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+ABANDONED: Final = "abandoned"
+"""In a run's folder. Each directory in it is laid out like that of the checkpoints."""
+_NAME: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})")
+_LARGEST_KEPT: Final = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Abandoned:
+    step: int
+    steps: int
+    """How many of them the adopted state did not have."""
+    checkpoint: Path | None = None
+    """Its directory; None if it could not be written."""
+
+    def folder_in(self, run_folder: Path) -> Path:
+        return run_folder / ABANDONED / f"{self.step}-{self.steps}"
+
+    def notice(self, *, has_owner: bool) -> str:
+        """Return what the operator is told."""
+        what = (
+            f"this node left {self.steps:,} steps of training behind at step {self.step:,},"
+            " to join members that had trained without it"
+        )
+        if self.checkpoint is None:
+            return f"{what}; no checkpoint of that model could be written"
+        export = (
+            f"`murmura checkpoints export PATH --abandoned --step {self.step}` writes that model"
+        )
+        rewind = f", and the owner returns the run to it with `murmura amend --rewind abandoned:{self.step}`"
+        return f"{what}; {export}{rewind * has_owner}"
+
+
+def scan_abandoned(run_folder: Path) -> list[Abandoned]:
+    """Return what a run's folder has, the most work first."""
+    paths = (run_folder / ABANDONED).glob("*")
+    names = ((path, _NAME.fullmatch(path.name)) for path in paths)
+    found = [Abandoned(int(name[1]), int(name[2]), path) for path, name in names if name]
+    return sorted(found, key=lambda item: (item.steps, item.step), reverse=True)
+
+
+def surplus(run_folder: Path, newest: Abandoned) -> list[Abandoned]:
+    """Return what may be deleted. Small losses never push out large ones."""
+    return [item for item in scan_abandoned(run_folder)[_LARGEST_KEPT:] if item != newest]
