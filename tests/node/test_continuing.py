@@ -50,10 +50,10 @@ class Run:
             nodes, "make_startup", lambda *a, **k: daemon._amended(make_startup(*a, **k))
         )
 
-    def create(self, kind):
+    def create(self, kind, **options):
         file = self.folder / "run.toml"
         if kind == "recipe":
-            test_adaptive.write_run(self.folder)
+            test_adaptive.write_run(self.folder, **options)
         else:
             test_final_model.write_run(self.folder, "collective", steps=STEPS)
         tail = "\n" + KINDS.get(kind, "") + security_table(OWNER.peer_id)
@@ -194,3 +194,18 @@ def test_a_rewind_among_skipped_phases_discards_the_state(run):
     chain = run.amend("two", length=STEPS + 6)
     run.train("two", "one")
     assert 0 < run.opened["two"][0] == chain.run.first_step < STEPS
+
+
+@slow
+@pytest.mark.parametrize("seats", [2, 3])
+def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):  # noqa: F811
+    """With two seats, one node is in reserve."""
+    steps.pause_s, steps.sample_s = lambda step: 0.1, 10.0
+    run.create("recipe", peers=3, tail=f"group_max = {seats}\n")
+    run.train("one", "two", "three")
+    run.amend("two", "three", length=2 * STEPS)
+    before = set(steps.all())
+    steps.positions.clear()
+    assert [status["step"] for status in run.train("one", "two", "three")] == [2 * STEPS] * 3
+    assert len(steps.positions) > 1
+    assert len(steps.all()) == len(set(steps.all()) - before) >= STEPS * test_adaptive.BATCH

@@ -1,5 +1,6 @@
 """Real daemons follow amendments in every mode."""
 
+import functools
 import re
 import time
 from contextlib import suppress
@@ -10,19 +11,22 @@ from safetensors.torch import load_file
 
 from murmura.node.amendments.keys import default_key, security_table
 from murmura.node.cli.commands.new import run_file_for
+from murmura.node.control.local import LocalNode
 from murmura.node.errors import NodeError
 from tests.node.processes import Daemon, daemons
 from tests.patience import PATIENCE_S
+from tests.processes.test_mixed_releases import released  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.process
 
 TABLES = {
-    "collective": "local_steps = 4\npeers_to_start = 2",
+    "collective": "local_steps = 4\npeers_to_start = 2\nouter_momentum = 0.0",  # it outlasts any rate
     "gossip": "",
     "pipeline": "stages = 2\nmicrobatches = 2",
     "moe": "grid = [2, 2]\nhidden = 16",
 }
 FLAGS = ("--threads", "1", "--nice", "0", "--checkpoint-every-steps", "8")
+ENDLESS = 1_000_000
 
 
 @pytest.fixture
@@ -31,19 +35,21 @@ def start(tmp_path_factory):
     text = folder / "text.txt"
     text.write_text("".join(f"{n} green bottles\n" for n in range(400)))
 
-    def start(mode, *flags):
+    def start(mode, *flags, steps=24, release=None):
         data = re.search(r"(?ms)^\[data\].*?(?=^\[model\])", run_file_for(str(text), context=16))[0]
         (folder / "run.toml").write_text(
             f'name = "bottles"\nmode = "{mode}"\n{data}[{mode}]\n{TABLES[mode]}\n'
             "[model]\nlayers = 2\nwidth = 16\nheads = 2\ncontext = 16\n"
-            "[training]\nsteps = 24\nbatch = 4\nevaluate_every = 8\n"
+            f"[training]\nsteps = {steps}\nbatch = 4\nevaluate_every = 8\n"
             + security_table(default_key(folder / "0").peer_id)
         )
         started.append(owner := Daemon(folder / "0", "--run", str(folder / "run.toml"), *FLAGS))
         owner.wait_ready()
         join = ("--join", owner.ask("invite")["invite"], "--data", str(text))
-        started.append(Daemon(folder / "1", *join, *FLAGS, *flags))
-        finished(started, 0)
+        kind = functools.partial(LocalNode, **release) if release else Daemon
+        started.append(kind(folder / "1", *join, *FLAGS, *flags))
+        if steps != ENDLESS:
+            finished(started, 0)
         return started
 
     with daemons() as started:
@@ -123,6 +129,52 @@ def test_a_finished_run_continues_from_its_weights(start, mode):
     amend(owner, "--rewind", "best", "--steps", "40", "--lr", "0.003")
     assert finished(nodes, 3) == {40}
     assert torch.equal(weights(owner), weights(member))
+
+
+def step_of(status):
+    return status["services"][status["run"]["mode"]]["step"] or 0
+
+
+@pytest.mark.slow
+def test_a_running_pipeline_resumes_from_its_last_step(start):
+    owner, _ = nodes = start("pipeline", steps=ENDLESS)
+    before = step_of(until(owner, lambda status: step_of(status) > 8))
+    assert "amendment 1: learning rate" in amend(owner, "--lr", "0.001")
+    for node in nodes:
+        status = until(node, lambda status: status["services"]["amendments"]["applied"])
+        status = until(node, lambda status: step_of(status) > 0)
+        assert step_of(status) >= before
+    status = until(owner, lambda now: step_of(now) > step_of(status) + 8)
+    assert not status["network"]["faults"]
+    for node in nodes:  # a checkpoint has the optimizer state
+        assert "found checkpoints" in node.log.read_text()
+        assert not list(node.paths.state_dir.rglob("earlier/*/checkpoints/stage*"))
+
+
+@pytest.mark.slow
+def test_members_apply_the_amendment_of_a_paused_owner(start):
+    owner, member = start("collective", steps=ENDLESS)
+    until(owner, lambda status: step_of(status) > 8)
+    owner.ask("pause")
+    until(owner, lambda status: status["life"]["state"] == "paused")
+    before = step_of(member.ask("status"))
+    before = step_of(until(member, lambda status: step_of(status) > before + 50))
+    assert "is at step" in owner.command("amend", "--steps", str(before - 20)).stderr
+    amend(owner, "--lr", "0.001")
+    until(member, lambda status: status["services"]["amendments"]["applied"])
+    until(member, lambda status: step_of(status) > 0)
+    resumed = re.findall(r"resuming from a checkpoint: batches=(\d+)", member.log.read_text())
+    assert int(resumed[0]) >= before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+@pytest.mark.parametrize("mode", ["collective", "pipeline"])
+def test_a_member_of_an_earlier_release_follows_an_extension(start, released, mode):  # noqa: F811
+    owner, _ = nodes = start(mode, release=released)
+    done = owner.command("amend", "--steps", "+8")
+    assert ("restart from step 24" in done.stderr) == (mode == "pipeline"), done.stderr
+    assert finished(nodes, 1) == {32}
 
 
 def test_bans_handover_and_data_that_is_not_shared(start, tmp_path):

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from murmura.node.host.identity import Identity
 from murmura.node.host.identity import verify_signature as verify
-from murmura.protocols.amendments.amendment import Access, Amendment, Phase
+from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase
 from murmura.protocols.amendments.chain import _CONTEXT, Chain, Links, Signed
 from murmura.protocols.amendments.follower import Follower, Message
 from murmura.protocols.core import Received, Send
@@ -50,6 +50,19 @@ def test_a_phase_changes_the_settings_and_keeps_the_run_id():
     assert run.optimizer.lr_min == pytest.approx(RUN.optimizer.lr_min / 3)
     assert run.run_id == RUN.run_id != run.phase_id
     assert amended(chain, access=Access(banned=(STRANGER.peer_id,))).run == run
+
+
+def test_only_a_marked_phase_continues_from_the_last_restart():
+    first = amended(EMPTY, phase=phase(), summary=CONTINUE + "steps")
+    assert (first.run.continues, first.run.origin) == (True, RUN.origin)
+    assert first.entries[0].report() == {"number": 1, "step": None, "summary": "steps"}
+    assert first.shared_until(EMPTY) == 500
+    restarted = amended(first, phase=phase(step=50), summary="steps 400 -> 500")
+    assert (restarted.run.continues, restarted.entries[1].report()["step"]) == (False, 50)
+    last = amended(restarted, phase=phase(), summary=CONTINUE)
+    assert last.run.continues
+    assert last.origin == restarted.origin != first.origin
+    assert last.shared_until(EMPTY) == 50
 
 
 def test_gossip_peers_keep_talking_across_an_amendment_and_cannot_be_rewound():

@@ -67,7 +67,7 @@ def test_an_edited_file_is_refused_until_the_run_is_amended_to_match(started):
     start_and_edit()
     error = refusal(run, "run.toml")
     assert re.search(r"optimizer.lr: \S+ -> 0.001", str(error))
-    assert "amendment 1 at step 10: learning rate" in follow(error)
+    assert "amendment 1: learning rate" in follow(error)
     call(run, "run.toml")
     call(run, "run.toml --start-over")
     assert started[0].run_id == started[1].run_id != started[2].run_id

@@ -9,6 +9,7 @@ import torch
 
 from murmura.node.amendments.store import Store
 from murmura.node.errors import NodeError
+from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.validation import Validation
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
@@ -42,6 +43,17 @@ def test_the_best_model_stays_only_if_it_is_comparable(tmp_path, change, kept):
     current, earlier = store.checkpoint_folders().values()
     assert bool(read_history(current).best) == bool(scan_best(current, RUN.run_id)[0]) == kept
     assert bool(scan_best(earlier, RUN.run_id)[0]) != kept
+
+
+@pytest.mark.parametrize(("skipped", "kept"), [(CONTINUE, 2), ("rewind", 0)])
+def test_checkpoints_stay_unless_a_restart_is_among_the_new_phases(tmp_path, skipped, kept):
+    store = trained(tmp_path)
+    store.schedule(amended(EMPTY, phase=phase(lr=0.5), summary=CONTINUE))  # it loses a conflict
+    store.enter_scheduled()
+    first = amended(EMPTY, phase=phase(), summary=skipped)
+    store.schedule(amended(first, phase=phase(), summary=CONTINUE))
+    store.enter_scheduled()
+    assert len(scan(tmp_path / "checkpoints", RUN.run_id)[0]) == kept
 
 
 def test_a_crash_at_any_rename_loses_nothing_and_mixes_nothing(tmp_path, monkeypatch):
