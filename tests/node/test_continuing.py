@@ -14,7 +14,10 @@ from murmura.node.errors import NodeError
 from murmura.node.host.identity import verify_signature
 from murmura.node.run.file import read_run_file
 from murmura.protocols.amendments.chain import Signed
+from murmura.protocols.amendments.standing import Standing
 from murmura.swarm.collective.mode import CollectiveMode
+from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 from tests.node import nodes, test_adaptive, test_final_model
 from tests.node.test_adaptive import finish, reached, steps  # noqa: F401 - a fixture
@@ -55,7 +58,8 @@ class Run:
         if kind == "recipe":
             test_adaptive.write_run(self.folder, **options)
         else:
-            test_final_model.write_run(self.folder, "collective", steps=STEPS)
+            mode = "collective" if kind in KINDS else kind
+            test_final_model.write_run(self.folder, mode, steps=STEPS)
         tail = "\n" + KINDS.get(kind, "") + security_table(OWNER.peer_id)
         file.write_text(file.read_text() + tail + "verify = true\n" * (kind == "verified"))
         self.spec = read_run_file(file)
@@ -77,8 +81,9 @@ class Run:
                     nursery.start_soon(service.drain, 20.0)
             for name, (node, service) in zip(names, started, strict=True):
                 assert not node.guard.faults()
-                self.opened[name] = self.opened[node.peer_id]
-                self.left[name] = state_of(service._mode._model)
+                if self.spec.mode == "collective":
+                    self.opened[name] = self.opened[node.peer_id]
+                    self.left[name] = state_of(service._mode._model)
 
         play(self.folder, script)
         return statuses
@@ -86,7 +91,7 @@ class Run:
     def store(self, name):
         return Store(next((self.folder / name).glob(f"**/{self.spec.run_id}")), self.spec)
 
-    def amend(self, *others, length=None, **request):
+    def amend(self, *others, length=None, standings=(), **request):
         """Amend on a paused node, and let it and some others enter the phase."""
 
         def paused(method, **params):
@@ -96,7 +101,7 @@ class Run:
         own = self.store("one")
         drafter = Drafter(
             store=own, chain=own.newest(), daemon=paused, me=OWNER.peer_id, members=frozenset(),
-            say=print,
+            say=print, standings=standings,
         )  # fmt: skip
         amendment = drafter.draft(Request(length=length and NewLength(length), **request))
         chain = drafter.chain.extended(Signed.of(amendment, OWNER), verify_signature)
@@ -209,3 +214,29 @@ def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):  # 
     assert [status["step"] for status in run.train("one", "two", "three")] == [2 * STEPS] * 3
     assert len(steps.positions) > 1
     assert len(steps.all()) == len(set(steps.all()) - before) >= STEPS * test_adaptive.BATCH
+
+
+@slow
+@pytest.mark.parametrize("mode", ["pipeline", "gossip", "moe"])
+def test_other_modes_keep_their_optimizer_state(run, mode):
+    """One step shrinks Adam's second moment by a factor of beta2 at most, unless it was reset."""
+
+    def second_moments():
+        found, _ = scan(run.store("one").folder / FOLDER, run.spec.run_id)
+        newest = {checkpoint.manifest.part: checkpoint for checkpoint in reversed(found)}
+        return {
+            (part, name): tensor.clone()
+            for part, checkpoint in newest.items()
+            for name, tensor in load_checkpoint(checkpoint, None).items()
+            if "exp_avg_sq" in name
+        }
+
+    run.create(mode)
+    run.train("one")
+    before, me = second_moments(), OWNER.peer_id
+    host = Standing(peer=me, step=STEPS, role="stage 0", keeps_state=True, members=(me,))
+    run.amend(length=STEPS + 1, standings=(host,))
+    assert run.train("one")[0]["step"] == STEPS + 1
+    after = second_moments()
+    assert any(not torch.equal(after[key], moment) for key, moment in before.items())
+    assert all((after[key] >= 0.9 * moment).all() for key, moment in before.items())
