@@ -194,11 +194,16 @@ def simulate(run: RunSpec, script: Callable[[Swarm], Awaitable[T]], timeout_s: f
                 nursery.cancel_scope.cancel()
         return result
 
+    with tempfile.TemporaryDirectory() as folder:
+        return run_virtually(main, Path(folder), seed=run.seed)
+
+
+def run_virtually(main: Callable[..., Awaitable[T]], *args: Any, seed: int) -> T:
+    """`trio.run` with a virtual clock, a seeded scheduler and no threads."""
     with (
-        tempfile.TemporaryDirectory() as folder,
         mock.patch("trio.to_thread.run_sync", run_inline),
         # trio's hooks for a seeded scheduler, which pytest-trio uses too.
         mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
-        mock.patch("trio._core._run._r", random.Random(run.seed)),
+        mock.patch("trio._core._run._r", random.Random(seed)),
     ):
-        return trio.run(main, Path(folder), clock=trio.testing.MockClock(autojump_threshold=0))
+        return trio.run(main, *args, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -13,6 +13,7 @@ from typing import Any, Literal, TypeAlias
 from murmura.node.amendments.store import Store
 from murmura.node.errors import NodeError
 from murmura.node.host.paths import make_private_dir
+from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import read_history, scan_best
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
@@ -74,12 +75,20 @@ def _write_stored(path: Path, store: Store, *, best: bool) -> int:
 
 
 def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> int:
-    """After a rewind a step can exist in several phases. The newest one is taken."""
+    """After a rewind a step can exist in several phases. The newest one is taken.
+
+    Work that this node has left behind comes first, because its notice names this command.
+    """
     from murmura.node.run.best_export import export_best
     from murmura.node.run.checkpoint_export import export_checkpoints
 
     chain, known = store.active(), set()
     run = chain.run
+    abandoned = abandoned_checkpoints(store.folder, run.run_id)
+    known |= {checkpoint.manifest.version for checkpoint in abandoned}
+    if step in known:
+        export_checkpoints(path, run, abandoned, step=step)
+        return step
     for phase, folder in store.checkpoint_folders().items():
         if daemon is not None:
             into = str(path.parent / phase)

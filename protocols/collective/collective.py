@@ -15,7 +15,8 @@ Rules:
     (`trust`).
   - A member that starts a round announces it. Peers with enough local steps join at once and skip
     to its step, so the fastest sets the pace and stragglers contribute what they have.
-  - After the run's last step, every fragment is averaged once more, without momentum.
+  - After the run's last step, every fragment is averaged once more, without momentum. A peer has
+    finished only with the result of such a round, and takes its last attempt alone.
   - A peer that adopts the final state without having been in a final round discards its remaining
     work, because the others may have exported that state already.
   - A peer whose training diverges halts (`Divergence`) until it adopts a newer state.
@@ -81,7 +82,7 @@ from murmura.protocols.collective.messages import (
     RoundBegins,
     Stance,
 )
-from murmura.protocols.collective.progress import POLL_S, PeerProgress, Taken
+from murmura.protocols.collective.progress import CHECK_S, POLL_S, PeerProgress, Taken
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.rivals import Rivals
 from murmura.protocols.collective.rounds import Fragment
@@ -224,7 +225,8 @@ class Collective:
         """Whether all steps are trained and averaged, and no member has a newer state."""
         over = self.ready and self.step >= self._schedule.steps and not self.divergence.halted
         sure = not self._is_unsure() and not self.progress.is_behind
-        return over and sure and self._nothing_on_its_way() and not self._last_due()
+        is_idle = self._nothing_on_its_way() and not self._last_due()
+        return over and sure and is_idle and not any(map(self._lacks_last, self.fragments))
 
     @property
     def waiting_for_mean(self) -> bool:
@@ -248,8 +250,11 @@ class Collective:
     def start(self, now_s: float) -> list[CollectiveEffect]:
         """Start training, or first catch up. A checkpoint of a finished run needs no catching up."""
         is_over = self.step >= self._schedule.steps and not self._last_due()
+        is_over &= not any(map(self._lacks_last, self.fragments))
         self.ready = is_over if self._kept else self._founds
-        if not self.ready:
+        if self.ready:
+            self.progress.wake_at_s = now_s + CHECK_S
+        else:
             self.progress.newcomer(now_s, counts=self._kept)
         return [*self._ask(now_s), *self._advance(now_s)]
 
@@ -379,10 +384,9 @@ class Collective:
 
     def _called_to_the_last(self, now_s: float, fragment: Fragment, call: RoundBegins) -> None:
         """Join a final round for a member's remaining work, since no other peer may be due to."""
-        last = self._schedule.steps + LAST_ROUNDS_MAX
         if call.line != fragment.line:
             self.progress.doubt(now_s)
-        elif fragment.round_version < call.version <= last:
+        elif fragment.round_version < call.version <= self._last_version:
             fragment.called_to = call.version
 
     def _look_up_members(self, now_s: float) -> list[CollectiveEffect]:
@@ -588,6 +592,7 @@ class Collective:
         # An empty outer gradient counts as one step, so that the peer can complete a group.
         weight = min(max(1, fragment.trained), int(self._spec.averaging.weight_max))
         alone = all(peer in self.progress.apart for peer in self.contacts)
+        alone |= version >= self._last_version > fragment.version + LAST_ROUNDS_MAX
         alone |= self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
         return BeginRound(index, version, fragment.line, weight, alone)
 
@@ -632,15 +637,28 @@ class Collective:
         """
         if self._is_unsure() or not self._has_data:
             return []
-        last = self._schedule.steps + LAST_ROUNDS_MAX
+        nobody_else = self.progress.settled and not self.progress.has_rounds
         return [
             index
             for index, fragment in enumerate(self.fragments)
             if fragment.round == "none"
-            and (fragment.trained or fragment.called_to > fragment.round_version)
-            and fragment.round_version < last
+            and (
+                fragment.trained
+                or fragment.called_to > fragment.round_version
+                or (nobody_else and self._lacks_last(fragment))
+            )
+            and fragment.round_version < self._last_version
             and not self.progress.is_after(index)
         ]
+
+    @property
+    def _last_version(self) -> int:
+        return self._schedule.steps + LAST_ROUNDS_MAX
+
+    def _lacks_last(self, fragment: Fragment) -> bool:
+        """Tell whether a fragment has had no final round, and may still get one."""
+        is_open = self._has_data and fragment.round_version < self._last_version
+        return is_open and fragment.version < self._schedule.steps
 
     def _last_job(self) -> Job | None:
         """When stopping early, return the next job that averages or discards the remaining work."""
@@ -695,6 +713,9 @@ class Collective:
             now_s, self.contacts, [fragment.status for fragment in self.fragments]
         )
         self._follow_step()
+        is_waiting = self.step >= self._schedule.steps and self._nothing_on_its_way()
+        if is_waiting and self.progress.has_rounds and any(map(self._lacks_last, self.fragments)):
+            self.progress.doubt(now_s)  # until the members' final round has ended
         for index, version in self.progress.rounds.items():
             if self.step < self._schedule.steps:
                 self._hear_round(index, version)

@@ -26,7 +26,7 @@ FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 Line = Annotated[bytes, Size(16, 16)]
 """A lineage hash. It identifies a fragment's outer state by the rounds that produced it."""
 HISTORY_MAX: Final = 8
-Stance: TypeAlias = Literal["open", "stranger", "refused"]
+Stance: TypeAlias = Literal["open", "unknown", "refused"]
 """Toward a clearly further state: it will be tested, its holder is unknown, or it has failed."""
 
 

@@ -23,7 +23,6 @@ from typing import Final, Literal
 from murmura.protocols.collective.events import (
     AskStatus,
     CollectiveEffect,
-    Contest,
     FetchState,
     StateFailed,
     StateFetched,
@@ -126,6 +125,8 @@ class PeerProgress:
         """Members and fragments whose answers to this poll predate a round that we had together."""
         self.rounds: dict[int, int] = {}
         """By fragment: the newest round in flight among members with our state, in the last poll."""
+        self.has_rounds = False
+        """The last poll found such a round."""
         self._polls = 0
         self._awaited: dict[int, int] = {}
         """By fragment: the version of the round that we let finish before fetching."""
@@ -218,17 +219,12 @@ class PeerProgress:
     def to_adopt(self, fragment: int, mine: FragmentStatus) -> Taken | None:
         """Return the fetched state to adopt. It is dropped if ours has changed since the poll.
 
-        A contested one is dropped only if we have reached it.
+        A contested one stays, because training continues during its test.
         """
-        if (taken := self._fetched.get(fragment)) is None:
+        if fragment not in self._fetched:
             return None
         wanted = self._wanted[fragment]
-        is_valid: dict[Contest, bool] = {
-            "": wanted.instead_of == mine.lines[0],
-            "further": taken.version > mine.version,
-            "behind": True,
-        }
-        if not is_valid[wanted.verdict.contest]:
+        if not wanted.verdict.contest and wanted.instead_of != mine.lines[0]:
             del self._fetched[fragment]
         return self._fetched.get(fragment)
 
@@ -288,6 +284,7 @@ class PeerProgress:
     def _question(self, now_s: float, contacts: Sequence[PeerID]) -> list[CollectiveEffect]:
         claimants = sorted(self.rivals.claimants) if self.rivals else []
         if not (contacts or claimants):
+            self.has_rounds = False
             self._forget_step_if_behind()
             self._rest(now_s)
             return []
@@ -303,7 +300,7 @@ class PeerProgress:
         asked += [peer for peer in claimants if peer not in self._voters]
         self._asked = set(asked)
         if self.rivals:
-            self.rivals.polling()
+            self.rivals.polling(set(contacts))
         self.wake_at_s = now_s + ANSWERS_WAIT_S
         return [AskStatus(peer) for peer in asked]
 
@@ -332,6 +329,7 @@ class PeerProgress:
                 step = step_of({peer: said[peer] for peer in donors})
                 verdict = replace(verdict, donors=tuple(donors))
                 self._wanted[index] = _Wanted(verdict, donors, own.lines[0], step)
+        self.has_rounds = bool(self.rounds)
         self._follow_step({p: s for p, s in said.items() if p in self._voters}, mine)
         self._state = "fetching"
         self.wake_at_s = math.inf  # the shell's deadline bounds a fetch

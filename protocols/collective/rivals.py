@@ -6,7 +6,7 @@ A state is clearly further than another if it leads by more than a round.
 |---|---|
 | Most have a state that is not clearly behind ours | Follows them first, as without these rules |
 | A member of our lineage has a clearly further state | Adopts it if its loss is clearly lower |
-| Only a stranger has one, or it has failed the test | Trains on without waiting for that peer |
+| Only a non-member has one, or it has failed the test | Trains on without waiting for that peer |
 | Most have a state that is clearly behind ours | Keeps its own, and lets them know |
 | They have tested ours, and refuse it | Adopts theirs, unless ours passes the same test here |
 
@@ -61,7 +61,7 @@ class Rivals:
         """Return what a peer with a clearly further state may expect of us."""
         if peer in self._failures and self._failures[peer].was_tested:
             return "refused"
-        return "open" if self._is_member(peer) else "stranger"
+        return "open" if self._is_member(peer) else "unknown"
 
     def claimed(self, now_s: float, peer: PeerID) -> bool:
         """Record that a peer says it is further, and return whether that is worth a poll."""
@@ -70,7 +70,9 @@ class Rivals:
         self.claimants.add(peer)
         return True
 
-    def polling(self) -> None:
+    def polling(self, contacts: Collection[PeerID]) -> None:
+        """A poll starts. Peers that have left the run are forgotten."""
+        self.apart = {peer: version for peer, version in self.apart.items() if peer in contacts}
         self.claimants.clear()
         self._stances.clear()
 

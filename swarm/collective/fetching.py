@@ -57,8 +57,10 @@ class Fetched:
 
 
 class Fetcher:
-    """Args:
-    outer_lock: held while the outer state changes or is copied.
+    """One peer's downloads.
+
+    Args:
+      outer_lock: held while the outer state changes or is copied.
     """
 
     def __init__(
@@ -108,9 +110,9 @@ class Fetcher:
         history, self.fetched[fragment] = state.history, state
         log.info("outer state fetched: fragment=%d step=%d", fragment, history.version)
         has_ours = member_name(self._context.me) in history.members
+        now_s = trio.current_time()
         return StateFetched(
-            *(trio.current_time(), fragment, peer),
-            *(history.version, history.lines, has_ours, history.plan),
+            now_s, fragment, peer, history.version, history.lines, has_ours, history.plan
         )
 
     async def _contested(self, wanted: FetchState, screening: Screening) -> Fetched | None:
@@ -123,8 +125,8 @@ class Fetcher:
             await self._download(replace(wanted, fragment=fragment), is_new=False)
             for fragment in range(len(self._specs))
         ]
-        version = states[0].history.version
-        if not await screening.prefers([state.tensors for state in states], version):
+        version = max(state.history.version for state in states)
+        if not await screening.prefers(wanted.contest, [each.tensors for each in states], version):
             log.info(
                 "a member's model is not adopted, by its loss: peer=%s step=%d",
                 wanted.peer,

@@ -193,7 +193,9 @@ class Holder:
         self.histories[fragment] = history
         if fragment == 0:
             self.ancestry = self.ancestry.after(
-                *(history.version, history.lines[0], history.members),
+                history.version,
+                history.lines[0],
+                history.members,
                 is_new_group=history.members != before.members,
             )
         kept = self.spec.kept_share(overlapped=overlapped)

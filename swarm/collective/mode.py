@@ -236,7 +236,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             if steps > self._peer.core.round_steps:
                 item = await self._context.keeper.abandon(part, resources.compute, steps=steps)
                 self._abandoned.add(item)
-                log.warning("%s", item.notice(has_owner=bool(self._run.security.owner_key)))
+                log.warning("%s", item.notice(self._run))
 
     async def _adopted(self, resources: Resources, supersedes: bool) -> None:
         """Later checkpoints of the old state must not be resumed or exported in place of the new one."""
@@ -324,7 +324,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             yield _DISTRUSTED
         for item in self._context.keeper.abandoned:
             if item in self._abandoned or item.step > peer.core.step:
-                yield item.notice(has_owner=bool(self._run.security.owner_key))
+                yield item.notice(self._run)
         apart = peer.core.progress.apart
         if versions := [apart[member] for member in peer.core.contacts if member in apart]:
             yield _SPLIT.format(members=counted(len(versions), "member"), step=max(versions))

@@ -21,7 +21,7 @@ from torch import Tensor
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.claims import Claim
-from murmura.protocols.collective.events import BeginRound, FetchState
+from murmura.protocols.collective.events import BeginRound, Contest, FetchState
 from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.scores import (
     OTHER_DATA,
@@ -198,7 +198,9 @@ class Screening:
             self._update_suspended()
         return not is_bad
 
-    async def prefers(self, states: Sequence[Mapping[str, Tensor]], version: int) -> bool:
+    async def prefers(
+        self, contest: Contest, states: Sequence[Mapping[str, Tensor]], version: int
+    ) -> bool:
         """Tell whether a model that is clearly further than ours, or clearly behind, replaces it.
 
         Args:
@@ -208,14 +210,14 @@ class Screening:
         for fragment, state in enumerate(states):
             if await self._resources.codec.run_own(self._is_oversized, fragment, state):
                 return False
-        own_version = self._holder.histories[0].version
-        if version < own_version and not self._same_data:
+        if contest == "behind" and not self._same_data:
             return True  # our loss favours our own model, and the run needs our data
         parameters = {fragment: state["parameters"] for fragment, state in enumerate(states)}
         ours, theirs = await self._resources.compute.run_own(self._scorer.losses, parameters)
-        if version < own_version:
+        own_version = self._holder.version
+        if contest == "behind":
             return not shows_more_work((own_version, ours), (version, theirs))
-        return shows_more_work((version, theirs), (own_version, ours))
+        return version > own_version and shows_more_work((version, theirs), (own_version, ours))
 
     def advanced(self) -> None:
         self.trust.advanced()

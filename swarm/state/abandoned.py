@@ -10,6 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec
+from murmura.swarm.state.checkpoint import Checkpoint, scan
+
 ABANDONED: Final = "abandoned"
 """In a run's folder. Each directory in it is laid out like that of the checkpoints."""
 _NAME: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})")
@@ -27,19 +31,24 @@ class Abandoned:
     def folder_in(self, run_folder: Path) -> Path:
         return run_folder / ABANDONED / f"{self.step}-{self.steps}"
 
-    def notice(self, *, has_owner: bool) -> str:
+    def notice(self, run: RunSpec) -> str:
         """Return what the operator is told."""
-        what = (
+        text = (
             f"this node left {self.steps:,} steps of training behind at step {self.step:,},"
-            " to join members that had trained without it"
+            " to join members that had trained without it; "
         )
         if self.checkpoint is None:
-            return f"{what}; no checkpoint of that model could be written"
-        export = (
+            return text + "no checkpoint of that model was written"
+        text += (
             f"`murmura checkpoints export PATH --abandoned --step {self.step}` writes that model"
         )
-        rewind = f", and the owner returns the run to it with `murmura amend --rewind abandoned:{self.step}`"
-        return f"{what}; {export}{rewind * has_owner}"
+        if run.security.owner_key and run.data.kind != "script":
+            longer = f" --steps {self.step + 1}" if self.step >= run.training.steps else ""
+            text += (
+                f", and with the owner key `murmura amend --rewind {self.step}{longer}`"
+                " returns the run to it"
+            )
+        return text
 
 
 def scan_abandoned(run_folder: Path) -> list[Abandoned]:
@@ -48,6 +57,11 @@ def scan_abandoned(run_folder: Path) -> list[Abandoned]:
     names = ((path, _NAME.fullmatch(path.name)) for path in paths)
     found = [Abandoned(int(name[1]), int(name[2]), path) for path, name in names if name]
     return sorted(found, key=lambda item: (item.steps, item.step), reverse=True)
+
+
+def abandoned_checkpoints(run_folder: Path, run: RunID) -> list[Checkpoint]:
+    folders = (item.folder_in(run_folder) for item in scan_abandoned(run_folder))
+    return [checkpoint for folder in folders for checkpoint in scan(folder, run)[0]]
 
 
 def surplus(run_folder: Path, newest: Abandoned) -> list[Abandoned]:

@@ -82,3 +82,12 @@ def test_a_long_step_is_healthy_while_it_advances() -> None:
         assert health.problem(now_s) is None
     health.observe(1061, Facts(step=0))
     assert health.problem(1061) == "no first step for 1061 s"
+
+
+def test_a_node_that_trains_samples_is_healthy_while_the_shared_step_stands_still() -> None:
+    health = Health()
+    for second in range(200):
+        health.observe(second, Facts(step=7, samples_trained=second // 10))
+        assert health.problem(second) is None
+    health.observe(251.0, Facts(step=7, samples_trained=19))
+    assert health.problem(251.0) == "no step for 251 s"

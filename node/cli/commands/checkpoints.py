@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +30,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown
 from murmura.protocols.validation import Validation, ValidationHistory
 from murmura.swarm.mode_info import EXPORT_DTYPES
+from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.state.checkpoint import (
     FOLDER,
@@ -58,6 +59,7 @@ class _RunHere:
     best: dict[BestPart, Checkpoint]
     best_refused: list[Refused]
     history: ValidationHistory
+    abandoned: list[Checkpoint]
 
 
 @click.group()
@@ -104,7 +106,8 @@ def list_command(
     this node's model with the work that it has not yet averaged, and `model` has weights only.
 
     Each row has the latest validation loss at or before its step. The models retained for
-    `murmura export --best` come last, and the lowest loss is marked `best`.
+    `murmura export --best` come next, and the lowest loss is marked `best`. Work that this node
+    had to leave behind comes last, marked `abandoned`.
 
     For each run, also print a `[start]` table for its newest complete step. Add it to a run file to
     start a new run from that checkpoint. In moe runs, checkpoints written by
@@ -118,6 +121,7 @@ def list_command(
         for checkpoint in sorted(run.checkpoints, key=lambda c: -c.manifest.written_unix_s)
     ]
     best = [_row(run, c, part.validation) for run in runs for part, c in run.best.items()]
+    abandoned = [_row(run, checkpoint) for run in runs for checkpoint in run.abandoned]
     refused = [_refused_row(item) for run in runs for item in run.refused + run.best_refused]
     if as_json:
         listed = [encode(start) for start in starts]
@@ -126,19 +130,21 @@ def list_command(
                 "schema_version": 1,
                 "checkpoints": rows,
                 "best": best,
+                "abandoned": abandoned,
                 "starts": listed,
                 "refused": refused,
             }
         )
         return
-    rows += best
+    rows += best + abandoned
     runs_wide = max((len(shown(row["run"] or "")) for row in rows), default=0)
     parts_wide = max((len(row["part"]) for row in rows), default=0)
     for row in rows:
         click.echo(
             f"{row['run_id'][:8]}  {shown(row['run'] or ''):<{runs_wide}}  {row['part']:<{parts_wide}}"
             f"  step {row['step']:<8} {row['bytes']:>14,} B  {duration(row['age_seconds'])} old"
-            f"{'  gathered' if row['gathered'] else ''}{_loss_text(row)}  sha256 {row['sha256']}"
+            f"{'  gathered' * row['gathered']}{'  abandoned' * (row in abandoned)}"
+            f"{_loss_text(row)}  sha256 {row['sha256']}"
         )
     for row in refused:
         click.echo(f"refused: {row['path']}: {row['reason']}", err=True)
@@ -188,7 +194,7 @@ def verify_command(
     for run in _runs(state_dir, runtime_dir, config_file):
         bad += [_refused_row(item) for item in run.refused + run.best_refused]
         losses = {checkpoint: part.validation for part, checkpoint in run.best.items()}
-        for checkpoint in (*run.checkpoints, *losses):
+        for checkpoint in (*run.checkpoints, *losses, *run.abandoned):
             try:
                 verify(checkpoint)
             except CheckpointRefusedError as error:
@@ -213,6 +219,7 @@ def verify_command(
     metavar="N",
     help="The step to export. [default: the newest complete and intact one]",
 )
+@click.option("--abandoned", is_flag=True, help="Write a model that this node had to leave behind.")
 @best_option
 @merged_option
 @dtype_option
@@ -224,6 +231,7 @@ def export_command(
     path: Path,
     run_id: str,
     step: int | None,
+    abandoned: bool,
     best: bool,
     merged: bool,
     dtype: str | None,
@@ -234,11 +242,21 @@ def export_command(
     config_file: str | None,
 ) -> None:
     """Write the model of a checkpoint to PATH, in the same format as `murmura export`."""
-    if best and step is not None:
-        raise click.UsageError("--best and --step cannot be combined")
+    if best and (step is not None or abandoned):
+        raise click.UsageError(
+            f"--best and --{'abandoned' if abandoned else 'step'} cannot be combined"
+        )
     runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
     runs = [run for run in runs if str(run.run_id).startswith(run_id)]
-    facts = _export(path, runs, step, merge=merged, best=best, dtype=dtype or "")
+    if abandoned:
+        runs = [replace(r, checkpoints=r.abandoned, history=ValidationHistory()) for r in runs]
+        if not (runs := [run for run in runs if run.abandoned]):
+            raise NodeError("this node has not left any work behind")
+        if step is None:
+            step = max(c.manifest.version for run in runs for c in run.abandoned)
+    facts = _export(
+        path, runs, step, merge=merged, best=best, dtype=dtype or "", abandoned=abandoned
+    )
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:
@@ -273,6 +291,7 @@ def _export(
     best: bool,
     dtype: str,
     final: bool = False,
+    abandoned: bool = False,
 ) -> dict[str, Any]:
     stored = {run.run_id for run in runs if run.checkpoints or run.best}
     # This node's copy of a run wins: it says where the base model is on this machine.
@@ -316,7 +335,10 @@ def _export(
             f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
             " `murmura run` resumes the run or catches up with its peers"
         )
-    warnings += write_credits(path, spec, facts["step"], read_ledger(runs[0].folder).entries)
+    credited = (
+        () if abandoned else read_ledger(runs[0].folder).entries
+    )  # those of the surviving lineage
+    warnings += write_credits(path, spec, facts["step"], credited)
     store = _amendments(runs[0].folder, spec.run_id)
     if store is not None and store.newest().phases != store.active().phases:
         warnings.append("this model is from before the last amendment, which `murmura run` applies")
@@ -399,7 +421,8 @@ def _runs(
         best, best_refused = scan_best(folder / FOLDER, run_id)
         spec, history = _spec(folder, run_id), read_history(folder / FOLDER)
         yield _RunHere(
-            run_id, folder, spec, found + whole, refused + odd, best, best_refused, history
+            *(run_id, folder, spec, found + whole, refused + odd, best, best_refused, history),
+            abandoned_checkpoints(folder, run_id),
         )
 
 
@@ -429,7 +452,8 @@ def _row(
 ) -> dict[str, Any]:
     """Describe a checkpoint. `measured` is the evaluation of exactly its parameters, if known."""
     manifest = checkpoint.manifest
-    validation = measured or run.history.latest_at(manifest.version)
+    is_current = checkpoint not in run.abandoned  # the history is that of the current lineage
+    validation = measured or (run.history.latest_at(manifest.version) if is_current else None)
     return {
         "run": run.spec.name if run.spec is not None else None,
         "run_id": str(run.run_id),
@@ -444,7 +468,7 @@ def _row(
         "gathered": checkpoint.folder.parent.name == WHOLE,
         "validation_loss": validation.loss if validation else None,
         "validation_step": validation.step if validation else None,
-        "best": _is_best(run, checkpoint),
+        "best": is_current and _is_best(run, checkpoint),
     }
 
 

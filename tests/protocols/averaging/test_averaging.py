@@ -12,6 +12,7 @@ from murmura.protocols.averaging.averaging import Averaging
 from murmura.protocols.averaging.events import (
     ExchangeFailed,
     FetchMean,
+    Gathering,
     MeanReady,
     RoundAborted,
     RoundCancelled,
@@ -432,3 +433,17 @@ def test_two_that_have_finished_do_not_answer_each_other_for_ever() -> None:
     assert [len(effects) for effects in answers] == [1, 0, 0]
     net.now_s += 5.0
     assert net.cores[A].handle(Received(net.now_s, B, later)), "the first may have been lost"
+
+
+def test_a_late_peer_that_is_its_own_rendezvous_peer_does_not_wait_for_a_running_round() -> None:
+    net = Net(A, B, C, gather_ceiling_s=150.0)
+    for peer in (A, B):
+        net.cores[peer].expect(Gathering(frozenset({A, B} - {peer}), 1.0, 150.0))
+    version = next(v for v in range(1, 99) if net.cores[C].contacts.place(0.0, "model", v) == C)
+    for peer in (A, B):
+        net.want(peer, version)
+    net.wait(0.2)
+    assert len(net.last(A, StartExchange).members) == 2
+    net.want(C, version)
+    net.wait(0.2)
+    assert net.last(C, RoundAborted).version == version

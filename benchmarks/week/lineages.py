@@ -1,0 +1,46 @@
+"""The true family tree of a run's outer states, kept apart from what the peers believe."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from murmura.protocols.collective.plan import member_name
+from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.holder import History
+
+
+@dataclass(frozen=True, slots=True)
+class Round:
+    parent: bytes
+    version: int
+    members: tuple[bytes, ...]
+
+
+class Lineages:
+    """Of the first fragment."""
+
+    def __init__(self) -> None:
+        self._rounds: dict[bytes, Round] = {}
+        """By the lineage hash of their result."""
+
+    def add(self, history: History) -> None:
+        self._rounds[history.lines[0]] = Round(history.lines[1], history.version, history.members)
+
+    def rounds_to(self, line: bytes) -> Iterator[Round]:
+        """Yield the rounds that produced a state, newest first."""
+        while (last := self._rounds.get(line)) is not None:
+            yield last
+            line = last.parent
+
+    def has_member(self, line: bytes, peer: PeerID) -> bool:
+        return any(member_name(peer) in each.members for each in self.rounds_to(line))
+
+    def abandoned(self, old: bytes, new: bytes, peer: PeerID) -> tuple[int, int]:
+        """Return the rounds and the steps that a peer took part in, and that `new` lacks."""
+        kept, rounds, steps = set(self.rounds_to(new)), 0, 0
+        for each in self.rounds_to(old):
+            if each not in kept and member_name(peer) in each.members:
+                parent = self._rounds.get(each.parent)
+                rounds, steps = rounds + 1, steps + each.version - (parent.version if parent else 0)
+        return rounds, steps

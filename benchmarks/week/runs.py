@@ -1,0 +1,66 @@
+"""The runs that the weeks play: files from `murmura new`, with a tiny model and generated text."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import random
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from benchmarks.scaling.runs import new_file, parsed
+from murmura.node.run.new_own import OwnData
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.run import RunSpec
+from tests.fakes.signer import SeededSigner
+
+OWNER: Final = SeededSigner(1 << 30)
+MEMBERS_MAX: Final = 5
+STEPS: Final = 112
+KINDS: Final = ("shared", "own data", "standby", "reserve", "own data", "lion", "fragments")
+_CONTEXT: Final = 16
+_SIZE: Final = {"layers": 1, "width": 16, "heads": 2}
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    run: RunSpec
+    texts: tuple[str, ...]
+    """The path of each member's data."""
+
+
+def setting_of(kind: str, seed: int, folder: Path) -> Setting:
+    """Return a run of one of `KINDS`. Its files are written to `folder`, or reused from there."""
+    setting = _base(folder, has_own_data=kind == "own data")
+    table = setting.run.settings(CollectiveSpec)
+    table = {
+        "reserve": replace(table, group_max=2),
+        "lion": replace(table, method="lion", aggregate="mean"),
+        "fragments": CollectiveSpec(local_steps=8, fragments=2, overlap_steps=1, codec="int8"),
+    }.get(kind, table)
+    return replace(setting, run=replace(setting.run, seed=seed, table=table))
+
+
+@functools.cache
+def _base(folder: Path, *, has_own_data: bool) -> Setting:
+    texts = [_write_text(folder, member if has_own_data else 0) for member in range(MEMBERS_MAX)]
+    own = OwnData(members=2) if has_own_data else None
+    run = parsed(new_file(texts[0], _SIZE, context=_CONTEXT, tokens=STEPS * 8 * _CONTEXT, own=own))
+    run = replace(
+        run,
+        training=replace(run.training, steps=STEPS, tokens=0, evaluate_every=STEPS // 4),
+        security=replace(run.security, owner_key=str(OWNER.peer_id)),
+    )
+    return Setting(run, tuple(map(str, texts)))
+
+
+def _write_text(folder: Path, member: int) -> Path:
+    """All members have one language. A third of each text uses the member's favourite words."""
+    language, rng = random.Random(0), random.Random(member)
+    syllables = ["".join(pair) for pair in itertools.product("bdgklmnprst", "aeiou")]
+    words = ["".join(language.choices(syllables, k=language.randint(1, 3))) for _ in range(60)]
+    words += rng.sample(words, 6) * 5
+    path = folder / f"text-{member}.txt"
+    path.write_text("".join(" ".join(rng.choices(words, k=12)) + ".\n\n" for _ in range(400)))
+    return path

@@ -1,0 +1,244 @@
+"""One volunteer's node through all of its lives.
+
+The mode, checkpoints, amendment store and health are the product's. The DHT and the links are the
+tests' fakes, and threads are simulated.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import random
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final, cast
+
+import trio
+
+from benchmarks.virtual.machine import TimedLearner, VirtualThread
+from benchmarks.week.lineages import Lineages
+from benchmarks.week.runs import Setting
+from murmura.node.amendments.store import Store
+from murmura.node.assembly.phase_start import begins_phase
+from murmura.node.host.config import NodeConfig
+from murmura.node.host.identity import verify_signature
+from murmura.node.run.checkpoints import Checkpoints
+from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.collective.recipe import Cost
+from murmura.protocols.health import Facts, Health
+from murmura.protocols.records import Statement
+from murmura.protocols.replies import Hello
+from murmura.swarm.calls import Caller, Guard, Rates
+from murmura.swarm.calls.endpoints import Endpoints
+from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.mode import CollectiveMode
+from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.task import Batches, Evaluation, Task, TextTask
+from murmura.swarm.mode import RunContext
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.resources import Resources
+from tests.fakes.directory import MemoryDht, MemoryDirectory
+from tests.fakes.host import MemoryNetwork
+from tests.fakes.signer import SeededSigner
+
+CONFIG: Final = NodeConfig(checkpoints_kept=2, checkpoints_older_mb=0)
+_DRAIN_S: Final = 26.0
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class World:
+    setting: Setting
+    network: MemoryNetwork
+    nursery: trio.Nursery
+    folder: Path
+    dht: MemoryDht = dataclasses.field(default_factory=MemoryDht)
+    lineages: Lineages = dataclasses.field(default_factory=Lineages)
+
+
+class Volunteer:
+    """A state directory, and the node that runs in it now and then.
+
+    Args:
+      adopted: called with its model's step, and the old and new history of its first fragment.
+    """
+
+    def __init__(
+        self,
+        world: World,
+        number: int,
+        cost: Cost,
+        *,
+        adopted: Callable[[Volunteer, int, History, History], None] = lambda *_: None,
+    ) -> None:
+        self.world, self.number, self.cost, self.adopted = world, number, cost, adopted
+        self.signer = SeededSigner(1000 * world.setting.run.seed + number)
+        self.me = self.signer.peer_id
+        run = world.setting.run
+        self.store = Store(world.folder / str(number) / str(run.run_id), run)
+        self.store.folder.mkdir(parents=True)
+        self.chain = self.store.newest()
+        """The newest amendments that it has. Those in `active` are in force."""
+        self.guard, self.lives, self.is_online = Guard(), 0, False
+        self.trained_s = -math.inf
+        """When it last completed a step."""
+
+    def __str__(self) -> str:
+        return "abcdefgh"[self.number]
+
+    @property
+    def holder(self) -> Holder | None:
+        return self.mode._model if self.is_online else None
+
+    @property
+    def version(self) -> int:
+        """The step of its outer state."""
+        if (holder := self.holder) is None:
+            return 0
+        return min(max(holder.version, self.run.first_step), self.run.training.steps)
+
+    def start(self) -> None:
+        world, self.lives, self.is_online = self.world, self.lives + 1, True
+        self.store.enter_scheduled()
+        self.active = self.store.active()
+        self.run, self.health = self.active.run, Health()
+        self.keeper = Checkpoints(CONFIG, self.store.folder, self.run.run_id)
+        self._directory = _Directory(world, self.signer)
+        self._scope, self._ended = trio.CancelScope(), trio.Event()
+        self._compute = _Thread()
+        context = RunContext(
+            run=self.run, signer=self.signer, verify=verify_signature,
+            host=world.network.join(self.me), directory=self._directory,
+            guard=self.guard, rates=Rates(), run_key=None,
+            wishes=NodeOptions(data=world.setting.texts[self.number]), founding=self._founds,
+            folder=self.store.folder, life=_Life(), refuses_work=lambda: None, keeper=self.keeper,
+            rng=random.Random(f"{self.me}:{self.lives}"), unix_s=trio.current_time,
+        )  # fmt: skip
+        self.mode = _Mode(context, self)
+        world.nursery.start_soon(self._live, context)
+
+    def receive(self, chain: Chain) -> None:
+        self.chain = chain
+        self.store.keep(chain)
+
+    async def stop(self) -> None:
+        """Drain and save, as after Ctrl-C."""
+        await self.mode.drain(_DRAIN_S)
+        await self.keeper.save_last(self.mode.parts(), cast("Any", self._compute))
+        await self.kill()
+
+    async def kill(self) -> None:
+        self.is_online = False
+        self._scope.cancel()
+        self._directory.crash()
+        self.world.network.crash(self.me)
+        await self._ended.wait()
+
+    def health_problem(self) -> str | None:
+        """Observe the progress as the daemon's heartbeat does, and return what `status` shows."""
+        progress = self.mode.progress()
+        facts = Facts(
+            step=progress.step,
+            samples_trained=progress.samples_trained,
+            complete=progress.step == progress.steps,
+            resting=progress.resting,
+            waiting_for=progress.waiting_for,
+        )
+        self.health.observe(trio.current_time(), facts)
+        return self.health.problem(trio.current_time())
+
+    async def _founds(self) -> bool:
+        if self.run.phase_id == self.run.run_id:
+            return (self.number, self.lives) == (0, 1)
+        node = SimpleNamespace(
+            run=self.run, config=CONFIG, checkpoints=self.keeper, directory=self._directory,
+            membership=SimpleNamespace(original=self.world.setting.run, folder=self.store.folder),
+            peer_id=self.me, rng=random.Random(self.number),
+        )  # fmt: skip
+        return await begins_phase(cast("Any", node))
+
+    async def _live(self, context: RunContext) -> None:
+        mode, ended, phase = self.mode, self._ended, self.run.phase_id
+        shared: dict[str, Any] = {"guard": self.guard, "rates": context.rates, "run_key": None}
+        caller = Caller(context.host, hello=Hello(run=phase), limits=mode.limits, **shared)
+        resources = Resources(caller, cast("Any", self._compute), cast("Any", _Thread()))
+        with self._scope:
+            async with trio.open_nursery() as nursery:
+                await nursery.start(caller.run)
+                await nursery.start(self.keeper.run)
+                self.keeper.best.restore()
+                await nursery.start(mode.run, resources)
+                await Endpoints(context.host, phase, limits=mode.limits, **shared).open(mode.wire())
+        ended.set()
+
+
+class _Mode(CollectiveMode):
+    """Charges its steps to the virtual clock, and records what happens to its outer state."""
+
+    def __init__(self, context: RunContext, volunteer: Volunteer) -> None:
+        super().__init__(context)
+        self._volunteer = volunteer
+
+    def _build_learner(
+        self, task: Task, batches: Batches, seed: int, *_: Any, **__: Any
+    ) -> Learner:
+        learner = _Learner(self._run, task, batches, seed=seed)
+        learner.thread, learner.cost = self._volunteer._compute, self._volunteer.cost
+        learner.quota = task.quota if isinstance(task, TextTask) else None
+        return learner
+
+    async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
+        holder, volunteer = await super()._open_model(task, batches, resources), self._volunteer
+        apply, adopt = holder.apply, holder.adopt
+
+        def applying(fragment: int, mean: Any, history: History, **options: Any) -> None:
+            apply(fragment, mean, history, **options)
+            if fragment == 0:
+                volunteer.world.lineages.add(history)
+
+        def adopting(fragment: int, state: Any, history: History, **options: Any) -> None:
+            version, old = holder.version, holder.histories[fragment]
+            adopt(fragment, state, history, **options)
+            if fragment == 0:
+                volunteer.adopted(volunteer, version, old, history)
+
+        vars(holder).update(apply=applying, adopt=adopting)
+        return holder
+
+    def _trained(self, trained: TrainedBatch) -> None:
+        super()._trained(trained)
+        self._volunteer.trained_s = trio.current_time()
+
+
+class _Learner(TimedLearner):
+    def evaluate(self, *, writes: bool = False) -> Evaluation:
+        return super().evaluate()  # samples are limited by the real clock
+
+
+class _Thread(VirtualThread):
+    device, room_bytes = "cpu", None
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.interrupted = trio.Event()
+
+
+class _Directory(MemoryDirectory):
+    """Records from across a partition are not renewed, and so expire."""
+
+    def __init__(self, world: World, signer: SeededSigner) -> None:
+        super().__init__(world.dht, signer)
+        self._network = world.network
+        world.dht.directories.append(self)
+
+    def _read_untrusted(self, key: str) -> list[Statement]:
+        found = super()._read_untrusted(key)
+        return [each for each in found if not self._network.link(self.peer_id, each.owner).cut]
+
+
+class _Life:
+    def needs_state(self, service: str, reason: str) -> None:
+        pass
+
+    def has_state(self, service: str, reason: str) -> None:
+        pass

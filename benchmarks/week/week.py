@@ -1,0 +1,256 @@
+"""One seeded week: what the volunteers and the owner do, and then a quiet end."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import random
+import shutil
+import tempfile
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from unittest import mock
+
+import torch
+import trio
+
+from benchmarks.virtual.swarm import run_virtually
+from benchmarks.week.observer import LOOK_S, SETTLE_S, Findings, Observer
+from benchmarks.week.runs import KINDS, MEMBERS_MAX, OWNER, Setting, setting_of
+from benchmarks.week.volunteer import Volunteer, World
+from murmura.node.amendments.drafting import Drafter, NewLength, Request
+from murmura.node.errors import NodeError
+from murmura.node.host.identity import verify_signature
+from murmura.protocols.amendments.chain import Signed
+from murmura.protocols.collective.recipe import Cost
+from murmura.swarm.mode import ExportRefusedError
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from tests.fakes.host import MemoryNetwork
+
+T = TypeVar("T")
+_EVENTS: Final = 9
+_END_S: Final = 6000.0
+"""After the last fault. The slowest machine alone needs half of this for the whole run."""
+_DELAY_S: Final = 0.03
+_FAR_DELAY_S: Final = 1.0
+"""Averaging over such a link costs more than it saves, so the planner uses standby."""
+
+
+def play(seed: int, files: Path) -> Findings:
+    """Play the week of a seed. `files` is a directory for the texts, which weeks may share."""
+    torch.set_num_threads(1)
+    kind = KINDS[seed % len(KINDS)]
+    setting = setting_of(kind, seed, files)
+    return in_world(setting, lambda world: Week(world, kind, random.Random(seed)).play())
+
+
+def in_world(setting: Setting, script: Callable[[World], Awaitable[T]]) -> T:
+    """Run a script in virtual time, reproducibly."""
+
+    async def main(folder: Path) -> T:
+        async with MemoryNetwork.open() as network, trio.open_nursery() as nursery:
+            result = await script(World(setting, network, nursery, folder))
+            nursery.cancel_scope.cancel()
+        return result
+
+    # No kill falls inside a write, so nothing needs to reach the disk.
+    with tempfile.TemporaryDirectory() as folder, mock.patch("os.fsync", int):
+        return run_virtually(main, Path(folder), seed=setting.run.seed)
+
+
+class Week:
+    def __init__(self, world: World, kind: str, rng: random.Random) -> None:
+        self._world, self._kind, self._rng = world, kind, rng
+        self._volunteers: list[Volunteer] = []
+        self._observer = Observer(self._volunteers)
+        self._acting = trio.Lock()
+
+    async def play(self) -> Findings:
+        rng, nursery = self._rng, self._world.nursery
+        nursery.start_soon(self._observer.run)
+        nursery.start_soon(self._spread_amendments)
+        for _ in range(3):
+            await self._join()
+        actions = {
+            self._leave: 2, self._leave_one_behind: 1, self._return: 3, self._change_shift: 1,
+            self._outrun: 2, self._partition: 2, self._heal: 2, self._join: 2, self._amend: 2,
+        }  # fmt: skip
+        for action in rng.choices(list(actions), list(actions.values()), k=_EVENTS):
+            await trio.sleep(rng.choice((3.0, 20.0, 60.0, 120.0, SETTLE_S + 30.0)))
+            async with self._acting:
+                await action()
+        await self._end()
+        return self._observer.findings
+
+    async def _end(self) -> None:
+        async with self._acting:
+            await self._heal()
+            while self._offline():
+                await self._return()
+        volunteers, observer = self._volunteers, self._observer
+
+        def have_finished() -> bool:
+            newest = volunteers[0].chain.rank
+            return all(v.active.rank == newest and v.mode.progress().finished for v in volunteers)
+
+        if not await _until(have_finished, _END_S):
+            waits = (f"{v}: {v.mode.progress().waiting_for}" for v in volunteers)
+            observer.fail("unfinished", "; ".join(waits))
+        elif not await _until(lambda: have_finished() and observer.have_one_model(), SETTLE_S):
+            observer.fail("models_differing", "the final models differ")
+        await trio.sleep(2 * LOOK_S)  # the observer sees the last reports
+
+    # --- what volunteers do ---
+
+    def _online(self) -> list[Volunteer]:
+        online = [volunteer for volunteer in self._volunteers if volunteer.is_online]
+        return self._rng.sample(online, len(online))
+
+    def _offline(self) -> list[Volunteer]:
+        offline = [volunteer for volunteer in self._volunteers if not volunteer.is_online]
+        return self._rng.sample(offline, len(offline))
+
+    async def _join(self) -> None:
+        """A new volunteer needs a member that gives it the run, and is on that member's side."""
+        number, hosts, rng = len(self._volunteers), self._online()[:1], self._rng
+        if number >= MEMBERS_MAX or (number and not hosts):
+            return
+        cost = Cost(rng.choice((0.6, 0.9, 1.3, 2.0)))
+        volunteer = Volunteer(self._world, number, cost, adopted=self._observer.adopted)
+        for other, host in itertools.product(self._volunteers, hosts):
+            link = self._world.network.link(volunteer.me, other.me)
+            link.cut = self._world.network.link(host.me, other.me).cut
+            is_far = self._kind == "standby" and (number + other.number) % 2
+            link.delay_s = _FAR_DELAY_S if is_far else _DELAY_S
+            _pass_on(host, volunteer)
+        self._volunteers.append(volunteer)
+        self._observer.note("joins", str(volunteer))
+        volunteer.start()
+        await trio.sleep(rng.uniform(0.5, 10.0))
+
+    async def _leave(self) -> None:
+        for volunteer in self._online()[:1]:
+            await self._take_offline(volunteer)
+
+    async def _leave_one_behind(self) -> None:
+        for volunteer in self._online()[1:]:
+            await self._take_offline(volunteer)
+
+    async def _take_offline(self, volunteer: Volunteer, *, may_kill: bool = True) -> None:
+        if may_kill and self._rng.random() < 0.4:
+            self._observer.note("kills", str(volunteer))
+            await volunteer.kill()
+        else:
+            self._observer.note("stops", str(volunteer))
+            self._observer.stopped(volunteer, volunteer.version)
+            await volunteer.stop()
+
+    async def _return(self) -> None:
+        for volunteer in self._offline()[: self._rng.randint(1, 2)]:
+            self._observer.note("returns", str(volunteer))
+            volunteer.start()
+            await trio.sleep(self._rng.uniform(0.5, 10.0))
+
+    async def _change_shift(self) -> None:
+        """Those who are online leave, and only then the others return."""
+        returning = self._offline()
+        for volunteer in self._online():
+            await self._take_offline(volunteer)
+        for volunteer in returning:
+            self._observer.note("returns", str(volunteer))
+            volunteer.start()
+
+    async def _outrun(self) -> None:
+        """One trains on alone. The others return after it has left, and it returns last."""
+        await self._leave_one_behind()
+        await trio.sleep(self._rng.uniform(200.0, 900.0))
+        await self._change_shift()
+        await trio.sleep(self._rng.uniform(10.0, 200.0))
+        await self._return()
+
+    async def _partition(self) -> None:
+        await self._heal()
+        side = [volunteer for volunteer in self._volunteers if self._rng.random() < 0.4]
+        self._observer.note("partitions", "".join(map(str, side)))
+        for one, other in itertools.combinations(self._volunteers, 2):
+            self._world.network.link(one.me, other.me).cut = (one in side) != (other in side)
+
+    async def _heal(self) -> None:
+        self._observer.note("heals")
+        for one, other in itertools.combinations(self._volunteers, 2):
+            self._world.network.heal(one.me, other.me)
+
+    # --- what the owner does ---
+
+    async def _amend(self) -> None:
+        """The owner uses the founder's node, whatever state that is in."""
+        owner, rng = self._volunteers[0], self._rng
+        chain, longer = owner.chain, NewLength(24, is_added=True)
+        request = rng.choice(
+            (
+                Request(length=longer),
+                Request(lr=0.8 * chain.run.optimizer.lr),
+                Request(length=longer, lr=0.8 * chain.run.optimizer.lr),
+                Request(length=longer, rewind="best"),
+            )
+        )
+        drafter = Drafter(
+            store=owner.store, chain=chain, me=owner.me, members=frozenset(), say=lambda _: None,
+            daemon=await _daemon_of(owner, best=bool(request.rewind)) if owner.is_online else None,
+        )  # fmt: skip
+        try:
+            amendment = drafter.draft(request)
+        except NodeError as error:
+            self._observer.note("amendments_refused", str(error))
+            return
+        owner.receive(chain.extended(Signed.of(amendment, OWNER), verify_signature))
+        self._observer.note("rewinds" if request.rewind else "amendments", amendment.summary)
+
+    async def _spread_amendments(self) -> None:
+        """Stands in for the service, which has its own simulator. Nodes restart to apply them."""
+        link = self._world.network.link
+        while True:
+            await trio.sleep(2 * LOOK_S)
+            async with self._acting:
+                online = [volunteer for volunteer in self._volunteers if volunteer.is_online]
+                for one, other in itertools.permutations(online, 2):
+                    if not link(one.me, other.me).cut:
+                        _pass_on(one, other)
+                for volunteer in online:
+                    if volunteer.chain.rank != volunteer.active.rank:
+                        volunteer.store.schedule(volunteer.chain)
+                        await self._take_offline(volunteer, may_kill=False)
+                        volunteer.start()
+
+
+def _pass_on(giver: Volunteer, taker: Volunteer) -> None:
+    if giver.chain.rank > taker.chain.rank:
+        taker.receive(giver.chain)
+        for path in giver.store.files.glob(f"*{PARAMETERS_SUFFIX}"):
+            shutil.copy(path, taker.store.files)
+
+
+async def _daemon_of(owner: Volunteer, *, best: bool) -> Callable[..., Any]:
+    """Return the answers of a running node. Drafting cannot await, so the export comes first."""
+    exported, facts = owner.store.folder / "exported.safetensors", None
+    try:
+        facts = await owner.mode.export(exported, {"best": best})
+    except ExportRefusedError as error:
+        logging.getLogger(__name__).info("no export: %s", error)
+
+    def call(method: str, **params: Any) -> Any:
+        if method != "export" or facts is None:
+            raise NodeError(f"the node refuses {method}")
+        exported.replace(params["path"])
+        return facts
+
+    return call
+
+
+async def _until(condition: Callable[[], bool], seconds: float) -> bool:
+    with trio.move_on_after(seconds):
+        while not condition():  # noqa: ASYNC110 - the peers have no such event
+            await trio.sleep(LOOK_S)
+        return True
+    return False
