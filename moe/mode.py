@@ -307,6 +307,7 @@ class MoeMode:
                         "the trunk has diverged: rolled back to the last finite state"
                     ),
                     stepped=functools.partial(self._stepped, trunk),
+                    own_part=lambda: self.parts()[0],
                     look=self._presence.look_now,
                     left=self._trunk_left.set,
                 ),
@@ -488,6 +489,10 @@ class MoeMode:
             and (not self._context.wishes.train or self._returning_s > 0),
             problems=tuple(filter(None, ("" if finished else self._data_problem, *divergence))),
             diverged=any(divergence),
+            warnings=(
+                *(self._gossip.warnings if self._gossip is not None else ()),
+                *(self._keeper.losses.warnings if self._keeper is not None else ()),
+            ),
         )
 
     def _waiting_for(self) -> str | None:

@@ -16,10 +16,12 @@ from torch import Tensor
 
 from murmura.moe.disk import (
     ExpertDisk,
+    part_kept,
     part_name,
     part_of,
     snapshot_name,
 )
+from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.replicating import ReplicaPlacing
 from murmura.moe.second_opinion import SecondOpinion
@@ -181,6 +183,9 @@ class ExpertPlacing:
         )
         self.snapshots = ExpertSnapshots(context, peer.server, resources.compute, resources.codec)
         self._handing: dict[ExpertUID, _Offered] = {}
+        self.losses = Losses(context.keeper)
+        self._backed_up: dict[ExpertUID, int] = {}
+        """The last version of each hosted expert that another node has."""
         self._disk = ExpertDisk(context, resources.codec, self._known)
         self.replicas = ReplicaPlacing(
             Replicas(context.me, spec.replicas, spec.popular, spec.replicas_average_s),
@@ -317,6 +322,7 @@ class ExpertPlacing:
                 self.snapshots.gave_up(uid, keep=superseded)
                 if expert is not None and superseded and expert.stats.steps:
                     self._start(self.snapshots.shelve_last, expert)
+                    self._start(self._note_superseded, expert, self._backed_up.get(uid, 0))
             case TakeSnapshot(uid, generation, keepers):
                 self._start(self._take_snapshot, uid, generation, keepers)
             case HandOverTo(uid, generation, peer):
@@ -358,6 +364,8 @@ class ExpertPlacing:
     ) -> None:
         """Build an expert, answer for it, and tell the core."""
         expert = await self._compute.run_own(self.build, uid, generation, state)
+        await self._note_replaced(uid, generation, expert.hosted.version)
+        self._backed_up[uid] = expert.hosted.version
         self.replicas.hosted(uid)
         self._peer.server.put(expert)
         log.info(
@@ -367,6 +375,17 @@ class ExpertPlacing:
         self._answer_hand_over(
             uid, generation=generation if uid in self._peer.server.experts else 0
         )
+
+    async def _note_superseded(self, expert: Expert, backed_up: int) -> None:
+        part = part_of(expert)
+        await self.losses.note(expert.uid, part, self._compute, steps=part.version - backed_up)
+
+    async def _note_replaced(self, uid: ExpertUID, generation: int, version: int) -> None:
+        """Call before this state replaces the snapshot that is kept here."""
+        held = self.snapshots.held(uid)
+        if held is not None and held.offer.epoch != generation:
+            part = part_kept(uid, held, self.expected)
+            await self.losses.note(uid, part, self._codec, steps=part.version - version)
 
     async def _create(self, uid: ExpertUID, generation: int) -> None:
         """Begin an expert: with its initial weights, or with what the run begins from."""
@@ -455,6 +474,7 @@ class ExpertPlacing:
             answer = await self.ask(keeper, Keep(held.offer), deadline_s=_KEEP_S)
             if isinstance(answer, Kept) and answer.kept:
                 count += 1
+                self._backed_up[uid] = held.offer.version
                 continue
             log.debug("backup not stored: expert=%s peer=%s", uid, keeper)
             if answer == "draining":
@@ -550,6 +570,7 @@ class ExpertPlacing:
                 return Answer(encode_message(Alive()))
             case SnapshotWanted():
                 uid = uid_untrusted(message.uid)
+                await self.snapshots.newest(uid)  # a returning node compares it with its own
                 snapshots = Snapshots(self.snapshots.offer_of(uid), tuple(self.core.seen(uid)))
                 return Answer(encode_message(snapshots))
             case Keep(offer):
@@ -581,6 +602,8 @@ class ExpertPlacing:
         uid = self._offer_untrusted(peer, offer)
         if self.core.draining:
             raise Refusal("draining", "this node is leaving and cannot store backups")
+        if self.core.protects(uid, trio.current_time()):
+            return False
         hosts = self._hosts(uid)
         verdict = self.snapshots.judge(uid, offer, hosts)
         if verdict == "overtaken":
@@ -594,6 +617,7 @@ class ExpertPlacing:
         except (FetchError, RemoteProtocolError) as error:
             log.info("cannot fetch a snapshot: expert=%s reason=%s", uid, error)
             return False
+        await self._note_replaced(uid, offer.epoch, offer.version)
         before = self.snapshots.held(uid)
         kept = await self.snapshots.keep(uid, offer, state.tensors, lambda: self._hosts(uid))
         after = self.snapshots.held(uid)

@@ -131,7 +131,7 @@ class ExpertSnapshots:
     # --- of both kinds ---
 
     def offer_of(self, uid: ExpertUID) -> SnapshotOffer | None:
-        """Return the newest that is here. Who asks a host for one takes it for dead."""
+        """Return the newest that is here."""
         own = self._own.get(uid)
         return own.offer if own is not None else self._store.offers.get(uid)
 

@@ -157,6 +157,8 @@ class AverageModels:
     part: int
     models: tuple[tuple[PeerID, int], ...]
     """(sender, handle), distinct senders."""
+    doubtful: tuple[PeerID, ...] = ()
+    """Senders that were far behind, and may not have caught up."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ Rules:
   - A part is averaged between two batches, when `buffer_share` of the live neighbours have sent it, or when
     `average_after_batches` have passed since its last average and one model is here.
   - A model is averaged once. A later one of the same sender replaces it; one that is not later is refused.
+  - A neighbour that is far behind when we meet it first catches up (`catching_up`).
   - Whatever is not finite is refused at arrival. What became so here is rolled back, and was in no snapshot.
   - A peer whose training diverges halts (`Divergence`).
 
@@ -392,13 +393,18 @@ class Gossip:
         if not self.finished:
             for part in range(self._parts):
                 if self._ready(part):
-                    return AverageModels(part, self._inbox.take(part))
+                    return self._average(part)
         if self._since_snapshot >= self._spec.batches or (self.finished and self._since_snapshot):
             self._since_snapshot = 0
             return TakeSnapshot(self._sequence + 1)
         if self.finished or self.divergence.halted:
             return None
         return None if self.waits_for_peers else TrainBatch()
+
+    def _average(self, part: int) -> AverageModels:
+        models, current = self._inbox.take(part), self.neighbourhood.current
+        doubtful = [peer for peer, _ in models if current[peer].catching_up.averaged()]
+        return AverageModels(part, models, tuple(doubtful))
 
     def _may_begin(self) -> bool:
         enough = len(self.neighbourhood.current) >= self._spec.neighbours_to_start
@@ -454,6 +460,10 @@ class Gossip:
             return "non-finite", None
         if self.finished:
             return "finished", None
+        lead = self._trained - self._spec.batches - push.trained
+        catching_up = self.neighbourhood.current[event.peer].catching_up
+        if catching_up.is_behind(push, lead=lead, sequence=self._sequence, parts=self._parts):
+            return "old", None
         return self._inbox.offer(event.peer, push, event.handle)
 
     def _received(self, now_s: float, peer: PeerID, message: object) -> list[GossipEffect]:

@@ -28,7 +28,7 @@ Verdict: TypeAlias = Literal[
     "taken",
     "unknown",  # the directory has not named the sender to us (yet)
     "no-neighbour",  # it has, but the graph as we see it has no such edge
-    "old",  # a model of the same or a later sequence was here before
+    "old",  # a model of the same or a later sequence was here before, or the sender is catching up
     "non-finite",
     "too-often",  # the sender replaces its models faster than anybody could use them
     "finished",  # we have trained all our batches

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
+from murmura.protocols.gossip.catching_up import CatchingUp
 from murmura.protocols.gossip.topology import PEERS_MAX, Topology
 from murmura.protocols.ids import PeerID
 
@@ -46,6 +47,7 @@ class Neighbour:
     """How many of its models were left out of an average for their variance."""
     sent: int = 0
     """How many of our pushes it took."""
+    catching_up: CatchingUp = field(default_factory=CatchingUp)
 
 
 @dataclass(slots=True)

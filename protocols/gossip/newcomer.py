@@ -8,7 +8,7 @@ that shows a model of zeros, of noise, or turned around, and costs one batch.
 |---|---|
 | looking | no contacts yet: wait `CONTACTS_WAIT_S` for the first neighbour, then start independently |
 | asking | up to `ASKED_MAX` neighbours say how often their model was averaged |
-| fetching | one of those averaged often enough sends its model; whoever fails is not asked again |
+| fetching | one of those averaged often enough, or trained long enough, sends its model; whoever fails is not asked again |
 | done | |
 """
 
@@ -20,6 +20,7 @@ import statistics
 from collections.abc import Collection
 from typing import Final
 
+from murmura.protocols.gossip.catching_up import LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
     AskOffer,
@@ -36,6 +37,8 @@ ROUNDS_MAX: Final = 3
 """Times that neighbours are asked before starting independently."""
 CONTACTS_WAIT_S: Final = 15.0
 ANSWERS_WAIT_S: Final = 10.0
+_BATCHES_PER_AVERAGE: Final = 8
+"""A peer that trains alone never averages, so this many of its batches count as an average."""
 _HASHED_PER_S: Final = 2.5e6
 """Parameters that a slow neighbour copies and hashes for its offer."""
 
@@ -152,13 +155,14 @@ class Newcomer:
     def _choose(self, now_s: float, neighbours: Collection[PeerID]) -> list[GossipEffect]:
         """Fetch from one of those whose model is worth it. Which one is drawn: counts are only claims."""
         self._waiting.clear()
+        trained_alone = max(LEAD_MIN, _BATCHES_PER_AVERAGE * self._averages_wanted)
         good = sorted(
             peer
             for peer, offer in self._offers.items()
             if offer.root
             and offer.layout == self._layout
             and offer.trained >= self._trained_min
-            and offer.averages >= self._averages_wanted
+            and (offer.averages >= self._averages_wanted or offer.trained > trained_alone)
         )
         if good:
             self._fetching = self._rng.choice(good)

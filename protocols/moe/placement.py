@@ -218,6 +218,10 @@ class Placement:
         """How many of the experts that we had before we were away are not back yet."""
         return len(self._returning.ours)
 
+    def protects(self, uid: ExpertUID, now_s: float) -> bool:
+        """Tell whether to refuse a host's snapshot for now, because it would replace our own state."""
+        return self._returning.protects(uid, now_s)
+
     @property
     def returning_until_s(self) -> float:
         """Until when experts that nobody has are left to those who had them before we were away."""
@@ -317,7 +321,8 @@ class Placement:
         """Ask for copies of what we had last: on our disk it may be older than what its keepers have."""
         effects: list[Effect] = []
         for uid in [uid for uid in self._returning.ours if uid not in self._busy]:
-            if not self._returning.is_ours_still(uid, self._live_host_records(uid)):
+            is_ours = self._returning.is_ours_still(uid, self._live_host_records(uid))
+            if not (is_ours or self._returning.may_be_further(uid)):
                 del self._returning.ours[uid]
             elif self._has_capacity:
                 effects.append(self._find(uid, "take back"))
@@ -373,7 +378,9 @@ class Placement:
         """Go on from the newest copy of what we had; from the next one when it could not be had."""
         uid, memory = event.uid, self._memory[event.uid]
         found = self._returning.newest_of_ours(event, memory)
-        if found is None or not self._returning.is_ours_still(uid, self._live_host_records(uid)):
+        if found is None or not self._returning.prevails(
+            found[0], event, self._live_host_records(uid)
+        ):
             del self._busy[uid], self._returning.ours[uid]
             return ()
         offer, donors = found

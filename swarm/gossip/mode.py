@@ -40,6 +40,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     """One gossip run on this node."""
 
     name = MODE
+    _can_score = True
+    """Whether the loss of any model can be computed here."""
 
     def __init__(self, context: RunContext) -> None:
         super().__init__(context)
@@ -86,6 +88,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
                 averaged=self._averaged,
                 rolled_back=self._rolled_back,
                 stepped=functools.partial(self._stepped, resources),
+                own_part=(lambda: self.parts()[0]) if self._can_score else None,
                 look=self._presence.look_now,
                 left=self._left.set,
                 failed=self._stop_if_out_of_memory,
@@ -134,8 +137,11 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         return None
 
     def progress(self) -> Progress:
-        is_waiting = self._peer is not None and self._peer.core.waits_for_peers > 0
-        return dataclasses.replace(super().progress(), resting=is_waiting)
+        progress, peer = super().progress(), self._peer
+        if peer is None:
+            return progress
+        is_waiting = peer.core.waits_for_peers > 0
+        return dataclasses.replace(progress, resting=is_waiting, warnings=peer.warnings)
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()

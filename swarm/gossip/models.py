@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 import torch
 from torch import Tensor
@@ -22,6 +23,10 @@ from murmura.swarm.gossip.table import Table
 from murmura.swarm.hosting import spool
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.state.snapshot import Snapshot
+
+_WORSE_SHARE: Final = 0.05
+_WORSE_LOSS: Final = 0.05
+"""A loss is clearly worse if it is higher by that share plus this."""
 
 
 @dataclass(slots=True)
@@ -101,6 +106,17 @@ class Models:
         """Return the loss of a fetched model, and of our own, on a batch of ours."""
         batch = self.learner.batches(self.learner.trained)
         return self.learner.loss_on(vector, batch), self.learner.loss_on(self.learner.flat, batch)
+
+    def is_much_worse(self, part: int, models: Sequence[Received]) -> bool:
+        """Return whether one of these parts, in place of ours, clearly raises the loss on our data."""
+        learner, table = self.learner, self.parts[part]
+        batch, vector = learner.batches(learner.trained), spool.clone(learner.flat, None)
+        limit = (1 + _WORSE_SHARE) * learner.score(vector, batch) + _WORSE_LOSS
+        for model in models:
+            vector[table.start : table.end] = model.vector
+            if learner.score(vector, batch) > limit:
+                return True
+        return False
 
     # --- on the codec thread ---
 

@@ -29,6 +29,7 @@ from murmura.protocols.core import (
 )
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
+from murmura.protocols.gossip.catching_up import LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
@@ -78,13 +79,15 @@ from murmura.swarm.calls import (
 )
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.gossip.arithmetic import Averaging
-from murmura.swarm.gossip.info import MODEL
+from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.models import Received as ReceivedModel
 from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.abandoned import Abandoned
+from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
 from murmura.swarm.tensors.wire import from_wire, to_wire
@@ -111,6 +114,8 @@ class GossipHooks(Hooks):
     rolled_back: Callable[[], None]
     stepped: Callable[[], Awaitable[None]]
     """A batch is trained. May wait, for the compute thread only."""
+    own_part: Callable[[], Part] | None = None
+    """Returns the model as it is checkpointed. None: it is not kept before a stale model dilutes it."""
 
 
 class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
@@ -186,6 +191,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self.snapshots_taken = 0
         self.started_from: PeerID | None = None
         """The neighbour whose model ours began with."""
+        self.diluted: Abandoned | None = None
+        """Our model before the last average with stale ones."""
 
     @property
     def finished(self) -> bool:
@@ -212,9 +219,9 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 self._do_next(self._train)
             case TakeSnapshot(sequence):
                 self._do_next(self._take_snapshot, sequence)
-            case AverageModels(part, models):
+            case AverageModels(part, models, doubtful):
                 received = [(peer, self._models.received.pop(handle)) for peer, handle in models]
-                self._do_next(self._average, part, received)
+                self._do_next(self._average, part, received, doubtful)
             case RollBack():
                 self._do_next(self._roll_back)
             case AdoptModel(handle, trained):
@@ -298,7 +305,35 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             self.snapshots_taken += 1
         self._driver.feed(SnapshotTaken(trio.current_time(), sequence, vector is not None))
 
-    async def _average(self, part: int, received: list[tuple[PeerID, ReceivedModel]]) -> None:
+    async def _keep_if_further(self, part: int, models: list[ReceivedModel]) -> None:
+        """Keep a checkpoint before averaging with models that have not caught up with ours."""
+        trained = self._models.learner.trained
+        is_kept = self.diluted is not None and trained <= self.diluted.step + LEAD_MIN
+        if self._hooks.own_part is None or is_kept:
+            return
+        if await self._compute.run_own(self._models.is_much_worse, part, models):
+            lead = trained - min(model.push.trained if model.push else 0 for model in models)
+            own, keeper = self._hooks.own_part(), self._context.keeper
+            self.diluted = await keeper.abandon(own, self._compute, steps=max(1, lead))
+            log.warning("%s", *self.warnings)
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        if (item := self.diluted) is None:
+            return ()
+        kept = f"the model from before is in {item.checkpoint}"
+        if self._context.run.mode == MODE:
+            kept = f"`murmura checkpoints export PATH --abandoned --step {item.step}` writes the model from before"
+        return (
+            f"at step {item.step:,}, this node averaged with worse models that were {item.steps:,} steps"
+            f" behind; {kept if item.checkpoint else 'no checkpoint could be written before'}",
+        )
+
+    async def _average(
+        self, part: int, received: list[tuple[PeerID, ReceivedModel]], doubtful: tuple[PeerID, ...]
+    ) -> None:
+        if doubtful:
+            await self._keep_if_further(part, [m for peer, m in received if peer in doubtful])
         done = await self._compute.run_own(
             self._models.average, part, [model for _, model in received]
         )

@@ -16,6 +16,8 @@ from murmura.swarm.whole_model.script import ScriptMode
 class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):
     """A gossip run whose model a script trains."""
 
+    _can_score = False
+
     def _model_of(self, learner: Any) -> Models:
         return Models(learner, self._spec)
 

@@ -18,6 +18,7 @@ from murmura.protocols.core import (
     Trained,
 )
 from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.gossip.catching_up import EXCHANGES, LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
@@ -409,9 +410,31 @@ def test_one_liar_among_several_does_not_end_a_newcomers_training_before_it_bega
 def test_among_the_first_everybody_starts_independently() -> None:
     driven = Driven(founds=False)
     for ask in driven.wanted(AskOffer):
-        driven.feed(OfferAnswered(1.0, ask.peer, offer(averages=1)))
+        driven.feed(OfferAnswered(1.0, ask.peer, dataclasses.replace(offer(averages=1), trained=5)))
     assert driven.wanted(FetchModel) == []
     assert driven.wanted(TrainBatch) == [TrainBatch()]
+
+
+def test_a_newcomer_copies_a_model_that_was_trained_alone() -> None:
+    driven = Driven(founds=False, others=1)
+    (ask,) = driven.wanted(AskOffer)
+    driven.feed(OfferAnswered(1.0, ask.peer, offer(averages=0)))
+    assert len(driven.wanted(FetchModel)) == 1
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [(1, 1), (1, 4), (4, 1)])
+def test_a_neighbour_that_is_far_behind_catches_up_first(ours: int, theirs: int) -> None:
+    """`ours` and `theirs` are speeds. A slow neighbour stays behind, and counts all the same."""
+    driven = Driven(others=1)
+    for _ in range(2 * LEAD_MIN):
+        driven.cycle()
+    verdicts, averages = [], []
+    for turn in range(EXCHANGES + 3):
+        verdicts.append(driven.arrive(peer(1), sequence=1 + turn * theirs))
+        averages += [average for _ in range(ours) for average in driven.cycle()]
+    assert verdicts == ["old"] * EXCHANGES + ["taken"] * 3
+    assert [average.doubtful for average in averages] == [(peer(1),), (), ()]
+    assert driven.arrive(peer(1), epoch=2) == "old"  # it has restarted
 
 
 def test_a_newcomer_that_finds_nobody_starts_independently() -> None:

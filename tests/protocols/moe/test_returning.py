@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping, Sequence
 
+import pytest
+
 from murmura.protocols.core import DrainWanted, Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.events import (
@@ -23,7 +25,7 @@ from murmura.protocols.moe.events import (
 from murmura.protocols.moe.generation import changes, next_generation
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
 from murmura.protocols.moe.placement import Placement
-from murmura.protocols.moe.returning import RETURN_S
+from murmura.protocols.moe.returning import LEAD_MIN, RETURN_S
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
 
@@ -99,6 +101,33 @@ def test_what_another_node_goes_on_with_while_copies_are_looked_for_stays_there(
     core.handle(HostRecordsSeen(0.55, {UID: [HostRecord(next_generation(SECOND, RNG), OTHER)]}))
     assert not found(core, (ME, offer(3)))
     assert not find(core, 1.0)
+
+
+@pytest.mark.parametrize(("theirs", "taken"), [(20, True), (100 - LEAD_MIN, False), (200, False)])
+def test_it_takes_back_what_another_node_has_resumed_from_a_stale_snapshot(
+    theirs: int, taken: bool
+) -> None:
+    fourth = next_generation(next_generation(SECOND, RNG), RNG)
+    core = back({UID: offer(100)}, host_records=[HostRecord(fourth, OTHER)])
+    assert find(core) == [UID]
+    assert core.protects(UID, 0.55)
+    effects = found(core, (ME, offer(100)), (OTHER, offer(theirs, host=OTHER, generation=fourth)))
+    assert [(e.offer.version, e.epoch > fourth) for e in effects] == [(100, True)] * taken
+    assert core.protects(UID, 0.7) == taken
+
+
+def test_a_later_generation_does_not_replace_much_more_work() -> None:
+    core = back({UID: offer(3)}, host_records=[HostRecord(FIRST, OTHER)])
+    assert find(core) == [UID]
+    assert not found(core, (ME, offer(3)), (OTHER, offer(200, host=OTHER, generation=FIRST)))
+
+
+def test_an_old_copy_at_a_keeper_does_not_count_as_the_hosts_state() -> None:
+    third = next_generation(SECOND, RNG)
+    core = back({UID: offer(100)}, host_records=[HostRecord(third, OTHER)])
+    assert find(core) == [UID]
+    old = PeerID(b"keeper"), offer(20, host=OTHER, generation=third)
+    assert not found(core, (ME, offer(100)), old)
 
 
 def test_what_was_begun_anew_meanwhile_is_taken_back() -> None:

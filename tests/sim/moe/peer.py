@@ -544,7 +544,9 @@ class MoePeer(SimPeer):
                 reply(Alive())
 
     def _newest(self, uid: ExpertUID) -> SnapshotOffer | None:
-        """Return the newest snapshot that is here. Who asks a host of one takes it for dead."""
+        """Return the newest snapshot that is here; of a hosted expert a new one."""
+        if uid in self.core.own and (expert := self.experts.get(uid)) is not None:
+            self.own[uid] = Held(offer_of(expert.state, self.peer_id), expert.state)
         held = self.own.get(uid)
         return held.offer if held is not None else self.store.offers.get(uid)
 
@@ -563,6 +565,9 @@ class MoePeer(SimPeer):
             return
         if self.core.draining:
             reply(DRAINING)
+            return
+        if self.core.protects(uid, self.now_s):
+            reply(Kept(False))
             return
         hosts = self.view.hosts(uid, self.now_s)
         verdict = self.store.judge(uid, offer, hosts)

@@ -1,0 +1,65 @@
+"""Keeps the state of an expert whose work the run loses, and tells the operator."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from murmura.protocols.moe.returning import LEAD_MIN
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.protocols.shown import counted
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import CheckpointStore
+from murmura.swarm.state.abandoned import Abandoned
+from murmura.swarm.state.part import Part
+
+log = logging.getLogger(__name__)
+
+_TOGETHER_S: Final = 300.0
+"""Losses within this time share a directory, because the keeper retains only a few directories."""
+
+
+class Losses:
+    def __init__(self, keeper: CheckpointStore) -> None:
+        self._keeper = keeper
+        self._generations: dict[ExpertUID, int] = {}
+        """Of the last state that was kept."""
+        self._steps: dict[ExpertUID, int] = {}
+        self._first: Abandoned | None = None
+        self._first_s = 0.0
+        self._lock = trio.Lock()
+
+    async def note(self, uid: ExpertUID, part: Part, thread: ComputeThread, *, steps: int) -> None:
+        """Keep `part` if the state that replaces it lacks more than a few of its steps."""
+        generation = part.facts(part.version).epoch
+        if steps <= LEAD_MIN or self._generations.get(uid) == generation:
+            return
+        self._generations[uid] = generation
+        async with self._lock:
+            if self._first is None or trio.current_time() > self._first_s + _TOGETHER_S:
+                self._first, self._first_s = Abandoned(part.version, steps), trio.current_time()
+                self._steps = {}
+            # The directory is named after these two; the checkpoint has the snapshot's own version.
+            named = replace(part, version=self._first.step)
+            self._first = await self._keeper.abandon(named, thread, steps=self._first.steps)
+            self._steps[uid] = steps
+        log.warning(
+            "expert's work abandoned: expert=%s steps=%d checkpoint=%s",
+            uid,
+            steps,
+            self._first.checkpoint,
+        )
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        if self._first is None or not self._steps:
+            return ()
+        where = self._first.checkpoint
+        return (
+            f"{counted(len(self._steps), 'expert')} lost up to {max(self._steps.values()):,} steps of"
+            " training, because other hosts continued from older snapshots; "
+            + (f"the lost state is in {where}" if where else "no checkpoint could be written"),
+        )

@@ -1,0 +1,96 @@
+"""What a node does when the run resumes from an earlier step than this node had reached."""
+
+from __future__ import annotations
+
+import logging
+
+import trio
+
+from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.pipeline.view import Record, is_of_history, is_overtaken
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.mode import CheckpointStore
+from murmura.swarm.state.abandoned import Abandoned
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.part import Part, PartFacts
+
+log = logging.getLogger(__name__)
+
+
+def parted_at(newest: Record, term: int, step: int) -> int | None:
+    """Return the last step that a step of a term shares with `newest`, or None if it leads there."""
+    if not is_of_history(newest, term, step):
+        return min((step, *(fork.step for fork in newest.forks)))
+    if is_overtaken(newest, term, step):
+        return min(later.step for later in newest.began if later.epoch > term)
+    return None
+
+
+class Superseded:
+    """Removes the discarded steps from the contributions, and keeps their last checkpoint."""
+
+    def __init__(self, keeper: CheckpointStore, contributions: Ledger) -> None:
+        self._keeper = keeper
+        self._contributions = contributions
+        self._newest: Record | None = None
+        self._new_term = trio.Event()
+        self.warnings: tuple[str, ...] = ()
+
+    def follow(self, record: Record, came_with: Record | None) -> None:
+        """Take the run's newest record, and the newest one that was on disk."""
+        known, self._newest = self._newest, record
+        if known is not None and known.epoch == record.epoch:
+            return
+        before = known or came_with
+        if before and (shared := parted_at(record, before.epoch, before.step)) is not None:
+            self._contributions.switch_lineage(parted_at=shared, step=record.step)
+        self._new_term.set()
+
+    async def run(self, compute: ComputeThread) -> None:
+        """Until cancelled."""
+        while True:
+            await self._new_term.wait()
+            self._new_term = trio.Event()
+            assert self._newest is not None
+            await self._keep(self._newest, compute)
+
+    async def _keep(self, newest: Record, compute: ComputeThread) -> None:
+        """The other stages of a superseded step may be on a node that has not returned yet."""
+        latest: dict[str, Checkpoint] = {}
+        for checkpoint in await self._keeper.scan():
+            latest.setdefault(checkpoint.manifest.part, checkpoint)
+        for checkpoint in latest.values():
+            shared = parted_at(newest, *checkpoint.manifest.order)
+            steps = 0 if shared is None else checkpoint.manifest.version - shared
+            if steps > 1 and (part := await _loaded(self._keeper, checkpoint)):
+                self.warnings = (_notice(await self._keeper.abandon(part, compute, steps=steps)),)
+                log.warning("%s", *self.warnings)
+
+
+def _notice(item: Abandoned) -> str:
+    what = (
+        f"the run went back {item.steps:,} steps from step {item.step:,}, because the members that"
+        " resumed it did not have all stages of that step"
+    )
+    if item.checkpoint is None:
+        return f"{what}; this node's stage of it could not be kept"
+    return (
+        f"{what}; if other nodes have the rest,"
+        f" `murmura checkpoints export PATH --abandoned --step {item.step} --also DIR` writes that model"
+    )
+
+
+async def _loaded(keeper: CheckpointStore, checkpoint: Checkpoint) -> Part | None:
+    if (tensors := await keeper.load(checkpoint, None)) is None:
+        return None
+    manifest = checkpoint.manifest
+    facts = PartFacts(
+        epoch=manifest.epoch, data_position=manifest.data_position, note=manifest.note_bytes
+    )
+    return Part(
+        manifest.part,
+        manifest.version,
+        snapshot=lambda: (manifest.version, tensors),
+        load=lambda tensors: None,
+        facts=lambda version: facts,
+    )

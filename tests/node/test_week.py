@@ -1,0 +1,256 @@
+"""Pipeline, gossip and moe runs while members come and go: whole nodes on the in-memory network."""
+
+import dataclasses
+import itertools
+import random
+
+import pytest
+import torch
+import trio
+from safetensors.torch import load_file
+
+from murmura.node.assembly.crediting import Crediting
+from murmura.protocols.moe import evidence, returning
+from murmura.swarm.state.abandoned import scan_abandoned
+from tests import virtual_time
+from tests.node.nodes import invite_of, open_world
+from tests.node.test_collective import train
+from tests.node.test_final_model import write_run
+from tests.patience import PATIENCE_S
+
+pytestmark = pytest.mark.trio
+slow = pytest.mark.slow
+
+SETTINGS = {
+    "gossip": "batch_every_s = 0.1",
+    "moe": "batch_every_s = 0.2\nsnapshot_every_s = 1.0\naverage_every = 1\nexperts_per_node = 8",
+    "pipeline": "",
+}
+
+
+@pytest.fixture(autouse=True)
+def short_waits_for_hosts(monkeypatch):
+    monkeypatch.setattr(returning, "RETURN_S", 8.0)
+    monkeypatch.setattr(evidence, "GIVE_UP_S", 8.0)
+
+
+class Week:
+    """Starts, stops and kills the nodes of one run."""
+
+    def __init__(self, world):
+        self.world, self.nodes, self.services, self._lives = world, {}, {}, {}
+        self._directories = {}
+        self._invite, self._founder, self._count = None, None, itertools.count()
+
+    async def start(self, name, **flags):
+        self._founder = self._founder or name
+        folder = self.world.folder
+        flags |= (
+            {"run": str(folder / "run.toml")} if name == self._founder else {"join": self._invite}
+        )
+        flags |= {"data": str(folder / "text.txt"), "checkpoint_every_steps": 8}
+        await self.world.nursery.start(self._live, name, flags)
+
+    async def _live(self, name, flags, task_status):
+        over = trio.Event()
+        async with trio.open_nursery() as nursery:
+            world = dataclasses.replace(self.world, nursery=nursery, _names=next(self._count))
+            node = self.nodes[name] = await world.node(name, threads=1, nice=0, **flags)
+            self._directories[name] = world.dht.directories[-1]
+            self._invite = self._invite or invite_of(node)
+            for other in self.nodes.values():  # as the DHT would
+                if other is not node:
+                    await node.host.connect(other.host.addresses()[0])
+            await node.run_known.wait()
+            await nursery.start(node.checkpoints.run)
+            await nursery.start(Crediting(node).run)
+            self.services[name] = await train(world, node)
+            self._lives[name] = nursery.cancel_scope, over
+            task_status.started()
+        over.set()
+
+    async def stop(self, *names):
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                nursery.start_soon(self.services[name].drain, 8.0)
+        await self.kill(*names)
+
+    async def kill(self, *names):
+        for name in names:
+            node, (scope, over) = self.nodes.pop(name), self._lives.pop(name)
+            del self.services[name]
+            self._directories.pop(name).crash()
+            self.world.network.crash(node.peer_id)
+            scope.cancel()
+            await over.wait()
+
+    async def isolate(self, name, seconds):
+        own, network = self.nodes[name].peer_id, self.world.network
+        others = [node.peer_id for node in self.nodes.values() if node.peer_id != own]
+        for other in others:
+            network.link(own, other).cut = True
+        await trio.sleep(seconds)
+        for other in others:
+            network.heal(own, other)
+
+    async def until(self, condition):
+        while not condition():  # noqa: ASYNC110 - as a person does
+            await trio.sleep(0.05)
+
+    async def reach(self, name, step):
+        await self.until(lambda: self.step(name) >= step)
+
+    async def finish(self):
+        await self.until(lambda: all(s.progress().finished for s in self.services.values()))
+        assert not any(service.progress().problems for service in self.services.values())
+        assert not any(node.guard.faults() for node in self.nodes.values())
+
+    def step(self, name):
+        return self.services[name].progress().step or 0
+
+    def mode(self, name):
+        return self.services[name]._mode
+
+    def warnings(self, name):
+        return " ".join(self.services[name].progress().warnings)
+
+    def abandoned(self, name):
+        return scan_abandoned(self.nodes[name].membership.folder)
+
+    async def loss(self, name):
+        mode = self.mode(name)
+        return (await mode._peer.on_model(mode._model.learner.evaluate)).loss
+
+    def versions(self):
+        """The step count of each hosted expert."""
+        peers = (self.mode(name)._peer for name in self.nodes)
+        return {e.uid: e.hosted.version for peer in peers if peer for e in peer.server.hosted}
+
+
+def run(folder, mode, script, *, steps, nodes=1, settings=""):
+    write_run(folder, mode, nodes=nodes, steps=steps)
+    with (folder / "run.toml").open("a") as file:
+        file.write(f"\n{SETTINGS[mode]}\n{settings}\n")
+
+    async def main():
+        with trio.fail_after(8 * PATIENCE_S):  # the schedules alone take minutes of virtual time
+            async with open_world(folder) as world:
+                await script(Week(world))
+
+    virtual_time.run(main)
+
+
+# --- gossip ---
+
+
+def test_a_late_joiner_starts_from_a_gossip_model_that_was_trained_alone(tmp_path):
+    async def script(week):
+        await week.start("a")
+        await week.reach("a", 40)
+        await week.start("b")
+        await week.reach("b", 1)
+        assert week.services["b"].status()["started_from"] == str(week.nodes["a"].peer_id)
+
+    run(tmp_path, "gossip", script, steps=1000)
+
+
+async def stale_first(week, leave, *, lead):
+    """`a` trains on while `b` and `c` are away. They return first."""
+    for name in "abc":
+        await week.start(name)
+    await week.reach("c", 24)
+    await leave("b", "c")
+    await week.reach("a", week.step("a") + lead)
+
+
+@slow
+@pytest.mark.parametrize("catches_up", [True, False])
+def test_stale_members_do_not_silently_erase_a_gossip_model(tmp_path, monkeypatch, catches_up):
+    if not catches_up:
+        monkeypatch.setattr("murmura.protocols.gossip.catching_up.EXCHANGES", 0)
+
+    async def script(week):
+        await stale_first(week, week.stop, lead=150)
+        step, before = week.step("a"), await week.loss("a")
+        await week.stop("a")
+        for name in "bca":
+            await week.start(name)
+        await week.until(lambda: week.services["a"].status().get("models_taken", 0) > 8)
+        if catches_up:
+            assert max([await week.loss(name) for name in "abc"]) < 1.1 * before
+            assert not week.warnings("a")
+        else:
+            (item,) = week.abandoned("a")
+            assert item.step >= step
+            assert f"--abandoned --step {item.step}" in week.warnings("a")
+
+    run(tmp_path, "gossip", script, steps=1000, nodes=3)
+
+
+# --- moe ---
+
+
+@slow
+@pytest.mark.parametrize("takes_back", [True, False])
+def test_stale_members_do_not_silently_erase_an_expert(tmp_path, monkeypatch, takes_back):
+    if not takes_back:
+        monkeypatch.setattr(returning.Returning, "may_be_further", lambda self, uid: False)
+
+    async def script(week):
+        await stale_first(week, week.kill, lead=80)
+        before = week.versions()
+        await week.stop("a")
+        for name in "bc":
+            await week.start(name, train=False)
+        await week.until(lambda: len(week.versions()) == 8)
+        await week.start("a", train=False)
+        await trio.sleep(15)
+        lost = {
+            uid for uid, n in week.versions().items() if n < before.get(uid, 0) - returning.LEAD_MIN
+        }
+        assert len(week.versions()) == 8
+        assert bool(lost) != takes_back
+        if lost:
+            (item,) = week.abandoned("a")
+            assert f"{len(lost)} expert" in week.warnings("a")
+            assert len(list(item.checkpoint.glob("*/*.safetensors"))) == len(lost)
+
+    run(tmp_path, "moe", script, steps=1000, nodes=3)
+
+
+# --- any order ---
+
+
+@slow
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("mode", ["gossip", "moe", "pipeline"])
+def test_a_run_ends_whatever_the_order(tmp_path, mode, seed):
+    rng, steps = random.Random(f"{mode}/{seed}"), 120
+
+    async def script(week):
+        for name in "abc":
+            await week.start(name)
+        await week.reach("a", 9)
+        for _ in range(8):
+            name = rng.choice("abcd")
+            if name not in week.nodes:
+                await week.start(name)
+            elif len(week.nodes) > 1:
+                await rng.choice((week.stop, week.kill, lambda n: week.isolate(n, 8.0)))(name)
+            await trio.sleep(rng.uniform(0.2, 3.0))
+        await week.stop(*week.nodes)
+        for name in (*rng.sample("abc", 3), "d"):
+            await week.start(name)
+            await trio.sleep(rng.uniform(0.0, 10.0))
+        await week.finish()
+        assert {week.step(name) for name in week.nodes} == {steps}
+        if mode == "moe":
+            await week.until(lambda: len(week.versions()) == 8)
+        if mode == "pipeline":
+            for name, service in week.services.items():
+                await service.export(tmp_path / f"{name}.model", {})
+            first, *others = (load_file(tmp_path / f"{name}.model") for name in week.nodes)
+            for other in others:
+                torch.testing.assert_close(other, first, rtol=0, atol=0)
+
+    run(tmp_path, mode, script, steps=steps, nodes=2)
