@@ -24,16 +24,16 @@ from tests.node.test_adaptive import finish, reached, steps  # noqa: F401 - a fi
 from tests.node.test_collective import finished, play, until
 from tests.protocols.test_amendments import OWNER
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.trio, pytest.mark.slow]
 
 STEPS = 24
-slow = pytest.mark.slow
 KINDS = {
     "plain": "fragments = 2\n",
     "lion": 'method = "lion"\n',
     "one_byte": 'method = "one_byte"\n',
     "verified": 'aggregate = "clip"\n',
 }
+EVERY_KIND = [pytest.param("recipe", marks=pytest.mark.guard), *KINDS]
 
 
 class Run:
@@ -132,7 +132,7 @@ def run(tmp_path, monkeypatch):
     return Run(tmp_path, monkeypatch)
 
 
-@pytest.mark.parametrize("kind", ["recipe", *(pytest.param(kind, marks=slow) for kind in KINDS)])
+@pytest.mark.parametrize("kind", EVERY_KIND)
 def test_a_finished_run_is_extended_with_its_optimizer_state(run, kind):
     run.create(kind)
     run.train("one")
@@ -143,8 +143,7 @@ def test_a_finished_run_is_extended_with_its_optimizer_state(run, kind):
     assert (status["step"], status["steps_trained"]) == (STEPS + 6, 6)
 
 
-@slow
-@pytest.mark.parametrize("kind", ["recipe", *KINDS])
+@pytest.mark.parametrize("kind", EVERY_KIND)
 def test_a_member_that_was_offline_and_is_further_than_the_owner_prevails(run, kind):
     run.create(kind)
     run.train("one", to=6)
@@ -158,7 +157,6 @@ def test_a_member_that_was_offline_and_is_further_than_the_owner_prevails(run, k
     assert all(status["steps_trained"] <= 12 for status in statuses)
 
 
-@slow
 @pytest.mark.parametrize("kind", ["recipe", "plain"])
 @pytest.mark.parametrize("to", [2, 12])
 def test_steps_after_the_amendment_was_signed_are_kept(run, kind, to, steps):  # noqa: F811
@@ -175,7 +173,6 @@ def test_steps_after_the_amendment_was_signed_are_kept(run, kind, to, steps):  #
         assert torch.equal(run.opened["two"][1][name], before[1][name])
 
 
-@slow
 @pytest.mark.parametrize("kind", ["recipe", "plain"])
 def test_a_state_beyond_the_end_of_a_shortened_run_is_its_result(run, kind):
     run.create(kind)
@@ -189,7 +186,6 @@ def test_a_state_beyond_the_end_of_a_shortened_run_is_its_result(run, kind):
     assert [status["step"] for status in run.train("two", "one")] == [STEPS + 6] * 2
 
 
-@slow
 def test_a_rewind_among_skipped_phases_discards_the_state(run):
     run.create("plain")
     run.train("two")
@@ -201,7 +197,6 @@ def test_a_rewind_among_skipped_phases_discards_the_state(run):
     assert 0 < run.opened["two"][0] == chain.run.first_step < STEPS
 
 
-@slow
 @pytest.mark.parametrize("seats", [2, 3])
 def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):  # noqa: F811
     """With two seats, one node is in reserve."""
@@ -216,7 +211,6 @@ def test_a_group_trains_each_sample_of_an_extension_once(run, steps, seats):  # 
     assert len(steps.all()) == len(set(steps.all()) - before) >= STEPS * test_adaptive.BATCH
 
 
-@slow
 @pytest.mark.parametrize("mode", ["pipeline", "gossip", "moe"])
 def test_other_modes_keep_their_optimizer_state(run, mode):
     """One step shrinks Adam's second moment by a factor of beta2 at most, unless it was reset."""
