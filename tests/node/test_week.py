@@ -15,12 +15,13 @@ from murmura.swarm.state.abandoned import scan_abandoned
 from tests import virtual_time
 from tests.node.nodes import invite_of, open_world
 from tests.node.test_collective import train
-from tests.node.test_final_model import write_run
+from tests.node.test_final_model import export, write_run
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 slow = pytest.mark.slow
 
+CHECKPOINT = "checkpoints", "export"
 SETTINGS = {
     "gossip": "batch_every_s = 0.1",
     "moe": "batch_every_s = 0.2\nsnapshot_every_s = 1.0\naverage_every = 1\nexperts_per_node = 8",
@@ -185,6 +186,7 @@ def test_stale_members_do_not_silently_erase_a_gossip_model(tmp_path, monkeypatc
             assert f"--abandoned --step {item.step}" in week.warnings("a")
 
     run(tmp_path, "gossip", script, steps=1000, nodes=3)
+    assert (export(tmp_path, "--abandoned", node="a", command=CHECKPOINT) == 0) != catches_up
 
 
 # --- moe ---
