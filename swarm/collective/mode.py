@@ -61,8 +61,8 @@ _CROWDED: Final = (
     "the run has more peers than `group_max` and no recipe: its groups train different models"
 )
 _SPLIT: Final = (
-    "the run is split: another model, of step {step:,}, is at {members}, and the side that is behind"
-    " cannot verify the other's lead; they merge when it has caught up"
+    "the run is split: this node does not average with {members} at step {step:,}, because the side"
+    " that is behind cannot verify the other's lead; they merge when it has caught up"
 )
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
