@@ -46,7 +46,7 @@ def revealed(closed: Collection[Path], wanted: Collection[Path]) -> Iterator[Non
 
 
 def _mount(source: str, target: Path, kind: str, flags: int, options: str = "") -> None:
-    names = map(os.fsencode, (source, target, kind))
+    names = os.fsencode(source), os.fsencode(target), kind.encode()
     _call("mount", *names, ctypes.c_ulong(flags), options.encode())
 
 

@@ -43,7 +43,7 @@ class NodeUser:
         """
         from murmura.node.host.mounts import revealed
 
-        code = (sys.prefix, sys.base_prefix, Path(__file__).resolve().parents[2], *sys.path)
+        code = (sys.prefix, sys.base_prefix, str(Path(__file__).resolve().parents[2]), *sys.path)
         wanted = {Path(place).resolve() for place in code if place and os.path.isdir(place)}
         wanted.add(self.state_dir)
         with self.ids():

@@ -402,8 +402,9 @@ class Gossip:
         return None if self.waits_for_peers else TrainBatch()
 
     def _average(self, part: int) -> AverageModels:
-        models, current = self._inbox.take(part), self.neighbourhood.current
-        doubtful = [peer for peer, _ in models if current[peer].catching_up.averaged()]
+        models, neighbours = self._inbox.take(part), self.neighbourhood.in_order()
+        senders = dict(models)
+        doubtful = [peer for peer, n in neighbours if peer in senders and n.catching_up.averaged()]
         return AverageModels(part, models, tuple(doubtful))
 
     def _may_begin(self) -> bool:
