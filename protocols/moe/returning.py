@@ -82,7 +82,7 @@ class Returning:
 
     def protects(self, uid: ExpertUID, now_s: float) -> bool:
         """Tell whether our copy must not be replaced yet, because it may be taken back."""
-        return uid in self.ours and now_s < self.until_s
+        return uid in self.ours and now_s < self.until_s and self.may_be_further(uid)
 
     def newest_of_ours(
         self, event: OffersFound, memory: Memory

@@ -290,6 +290,8 @@ def _believes_records(self: Returning, now_s: float, memories: Any, seen: Any, o
         memory.before = frozenset()
 
 
+_NO_LEAD = (returning, "LEAD_MIN", 1 << 30)
+"""Comparing versions would repair the mistake."""
 _restore = Returning.restore
 _judge_call = judge_call
 _witnessed = evidence._witnessed
@@ -312,9 +314,9 @@ SUITE: Final = (
     Planted("a replica that is gone is named for ever", ReplicasFollow, ((replicas, "LOST_S", 1e9),), first_seed=89),
     Planted("hosting does not go before", ReplicasAreFew, ((Replicas, "_make_room", _keeps_all),), first_seed=8),
     Planted("who comes back leaves nothing to others", LeftToItsHost, ((returning, "RETURN_S", 0.0),)),
-    Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway),), first_seed=27),
+    Planted("what goes on elsewhere is taken back", TakesBackTheNewest, ((Returning, "is_ours_still", _takes_it_anyway), _NO_LEAD), first_seed=27),
     Planted("what was handed over is taken back", TakesBackTheNewest, ((Returning, "restore", _takes_all_back),)),
-    Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records),), first_seed=30),
+    Planted("a record of who died as well is believed", GoesOnWhereItWas, ((Returning, "restore", _believes_records), _NO_LEAD), first_seed=30),
     Planted("who has taken an expert over is not remembered", TakesBackTheNewest, ((Placement, "_handed_over", _forgets_successors),), first_seed=13),
     Planted("an epoch is not drawn", OneHostPerGeneration, ((placement, "next_generation", _count_only),)),
     Planted("a replaced copy is sent gradients", NoOlderSteps, ((PrefixView, "overtaken", _never_overtaken),)),
