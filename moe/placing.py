@@ -81,6 +81,7 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.protocols.moe.placement import Placement
 from murmura.protocols.moe.replicas import Replicas
+from murmura.protocols.moe.returning import is_outdated
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
@@ -570,7 +571,9 @@ class ExpertPlacing:
                 return Answer(encode_message(Alive()))
             case SnapshotWanted():
                 uid = uid_untrusted(message.uid)
-                await self.snapshots.newest(uid)  # a returning node compares it with its own
+                expert, last = self._peer.server.experts.get(uid), self.snapshots.offer_of(uid)
+                if expert is not None and is_outdated(last, expert.epoch, expert.hosted.version):
+                    await self.snapshots.newest(uid)
                 snapshots = Snapshots(self.snapshots.offer_of(uid), tuple(self.core.seen(uid)))
                 return Answer(encode_message(snapshots))
             case Keep(offer):

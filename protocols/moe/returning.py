@@ -28,6 +28,11 @@ LEAD_MIN: Final = 32
 """An expert's steps. A smaller lead is not worth a change of hosts, or a warning."""
 
 
+def is_outdated(offer: SnapshotOffer | None, epoch: int, version: int) -> bool:
+    """Tell whether a host must take a new snapshot before a returning node compares with it."""
+    return offer is None or offer.epoch != epoch or version - offer.version > LEAD_MIN // 2
+
+
 @dataclass(slots=True)
 class Returning:
     """Of one node; empty where there was no earlier life."""

@@ -64,6 +64,7 @@ from murmura.protocols.moe.replicas import (
     Replicate,
     StopServing,
 )
+from murmura.protocols.moe.returning import is_outdated
 from murmura.protocols.moe.store import Store
 from murmura.protocols.moe.uid import ExpertUID, Prefix
 from murmura.protocols.moe.view import HostStatement, PrefixView
@@ -544,8 +545,10 @@ class MoePeer(SimPeer):
                 reply(Alive())
 
     def _newest(self, uid: ExpertUID) -> SnapshotOffer | None:
-        """Return the newest snapshot that is here; of a hosted expert a new one."""
-        if uid in self.core.own and (expert := self.experts.get(uid)) is not None:
+        """Return the newest snapshot that is here; of a hosted expert a recent one."""
+        expert, held = self.experts.get(uid), self.own.get(uid)
+        last = held.offer if held is not None else self.store.offers.get(uid)
+        if uid in self.core.own and expert and is_outdated(last, expert.epoch, expert.version):
             self.own[uid] = Held(offer_of(expert.state, self.peer_id), expert.state)
         held = self.own.get(uid)
         return held.offer if held is not None else self.store.offers.get(uid)
