@@ -9,7 +9,7 @@ from murmura.moe.forecast import forecast
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
 from murmura.protocols.run.data import TextSpec
-from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions
+from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 
 MODE: Final = "moe"
@@ -60,10 +60,22 @@ def _percentiles(what: str, text: str) -> tuple[Metric, ...]:
     )
 
 
+def _unused_settings(run: RunSpec) -> UnusedSettings:
+    spec = run.settings(MoeSpec)
+    if spec.router != "compete":
+        keys = ("compete_share", "compete_challengers", "compete_weight")
+        yield "moe", keys, 'without router = "compete"'
+    if spec.router == "x-moe":
+        yield "moe", ("scores",), 'with router = "x-moe"'
+    if not spec.replicas and spec.popular == 1:
+        yield "moe", ("replicas_average_s",), "with replicas = 0 and popular = 1"
+
+
 INFO: Final = ModeInfo(
     name=MODE,
     summary="feed-forward layers are mixtures of experts distributed over the nodes",
     build="murmura.moe.mode:MoeMode",
+    unused_settings=_unused_settings,
     shown=(
         *("step", "steps", "loss", "held_out_loss", "experts_alive", "experts", "experts_hosted"),
         *("experts_adopted", "experts_lost", "steps_failed", "staleness", "search_p50_ms"),

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from murmura.protocols.contributions.ledger import Stepping
 from murmura.protocols.ids import PeerID
@@ -144,6 +144,10 @@ EXPORT_OPTIONS: Final = {
 EXPORT_DTYPES: Final = ("float32", "bfloat16", "float16")
 
 
+UnusedSettings: TypeAlias = Iterator[tuple[str, tuple[str, ...], str]]
+"""Each is a table, some of its keys, and the circumstance in which they are not used."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModeInfo:
     """What the command line and the node know of a mode before, or without, loading torch."""
@@ -172,11 +176,20 @@ class ModeInfo:
     """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""
     stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"
     """How members' work relates to the run's steps, which bounds their contributions."""
+    same_lineage: str = ""
+    """`package.module:function`, async: (caller, peers, status section, role) -> the peers whose reports of contributions
+    describe this node's model. Empty: those of all members do."""
     scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
     best_method: Callable[[RunSpec, int, Machine], MethodChoice] | None = None
     """Chooses the built-in outer method for this many machines."""
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
     """With how many nodes training begins."""
+    stages: Callable[[RunSpec], int] = lambda run: 0
+    """The stages that must all be online to train a step; 0 if a node can train alone."""
+    round_steps_max: Callable[[RunSpec], int] = lambda run: 1
+    """How far a member's step may be ahead of the state that all members have."""
+    unused_settings: Callable[[RunSpec], UnusedSettings] = lambda run: iter(())
+    """The keys that the run's other settings leave without effect."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
     """With whom this node was in the run when it last left it, from what the mode keeps in the run's folder."""
     waits_for: Callable[[Mapping[str, Any]], str] = lambda section: ""

@@ -10,11 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.node.errors import ConfigError
+from murmura.node.modes import info_of
 from murmura.protocols.amendments.standing import Standing
-from murmura.protocols.collective.recipe import ROUNDS_MIN
-from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 
 CANNOT_CONTINUE: Final = "has an earlier release or writes no checkpoints"
@@ -47,7 +45,7 @@ def check_members_end(run: RunSpec, standings: Sequence[Standing], steps: int) -
 def check_collective(run: RunSpec, standings: Sequence[Standing], me: PeerID, step: int) -> None:
     """Refuse if only members that would restart from `step` have the furthest state."""
     members = training(run, standings)
-    longest_round = max(run.settings(CollectiveSpec).local_steps, run.training.steps // ROUNDS_MIN)
+    longest_round = info_of(run.mode).round_steps_max(run)
     kept = (one for one in members if one.keeps_state or one.peer == me)
     safe = max([step, *((one.step or 0) + longest_round for one in kept)])
     for one in members:
@@ -69,7 +67,7 @@ def pipeline_hosts(run: RunSpec, standings: Sequence[Standing]) -> list[Standing
         raise ConfigError(f"member {silent[0].short} of the pipeline does not answer", advice)
     hosts = training(run, [known[peer] for peer in sorted(listed)])
     roles = {one.role for one in hosts}
-    for stage in range(pipeline_of(run).stages):
+    for stage in range(info_of(run.mode).stages(run)):
         if f"stage {stage}" not in roles:
             raise ConfigError(f"no running member has stage {stage} of the pipeline", advice)
     return hosts

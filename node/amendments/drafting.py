@@ -20,6 +20,7 @@ from murmura.node.amendments.store import Store
 from murmura.node.amendments.text import stage_own_text
 from murmura.node.amendments.weights import Daemon, Rewind, capture, capture_any
 from murmura.node.errors import ConfigError
+from murmura.node.modes import info_of
 from murmura.node.run.membership import kept_addresses
 from murmura.protocols.amendments.amendment import CONTINUE, Access, Amendment, Phase
 from murmura.protocols.amendments.chain import Chain
@@ -27,7 +28,6 @@ from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.pipeline.info import MODE as PIPELINE
 from murmura.swarm.state.start import parameters_file
 
 
@@ -149,7 +149,7 @@ class Drafter:
             return self._starting_at(phase, *capture(self.store, self.daemon, rewind)), False
         phase = replace(phase, step=phase.step or 0)
         check_members_end(self.chain.run, self.standings, phase.steps)
-        if self.chain.run.mode == PIPELINE:
+        if info_of(self.chain.run.mode).stages(self.chain.run):
             return self._pipeline_start(phase)
         return self._collective_start(phase), True
 

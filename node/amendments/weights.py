@@ -86,7 +86,7 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
     run = chain.run
     abandoned = abandoned_checkpoints(store.folder, run.run_id)
     known |= {checkpoint.manifest.version for checkpoint in abandoned}
-    if step in known:
+    with suppress(NodeError):
         export_checkpoints(path, run, abandoned, step=step)
         return step
     for phase, folder in store.checkpoint_folders().items():

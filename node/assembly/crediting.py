@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import aclosing
+from pkgutil import resolve_name
 from typing import Any, Final
 
 import trio
@@ -18,13 +19,6 @@ from murmura.node.history.contributions import (
     write_ledger,
 )
 from murmura.node.modes import info_of
-from murmura.protocols.collective.messages import (
-    FragmentStatus,
-    PeerStatus,
-    StatusWanted,
-    decode_message_untrusted,
-    encode_message,
-)
 from murmura.protocols.contributions.ledger import LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, Report, summarize
 from murmura.protocols.ids import PeerID
@@ -44,8 +38,6 @@ _SAVE_EVERY_S: Final = 10.0
 _ASK_EVERY_S: Final = 60.0
 _TIMEOUT_S: Final = 3.0
 _ASKED_MAX: Final = 3
-_COLLECTIVE: Final = "collective"
-"""The name of the mode and of its service."""
 
 
 def terms_of(node: Node) -> Terms:
@@ -156,14 +148,15 @@ async def ask_members(node: Node) -> None:
     """Complete the ledger from the reports of a few members."""
     if not node.ledger.is_open:
         return
-    statuses = [member.service.status() for member in node.services.members]
-    listed = {row["peer_id"] for status in statuses for row in status.get("members", ())}
+    statuses = {m.service.name: m.service.status() for m in node.services.members}
+    listed = {row["peer_id"] for status in statuses.values() for row in status.get("members", ())}
     members = sorted(listed - {str(node.peer_id)})
     asked = [PeerID.from_text(m) for m in node.rng.sample(members, min(_ASKED_MAX, len(members)))]
     switches = node.ledger.switches
-    if node.run.mode == _COLLECTIVE:
-        fragments = next((status["fragments"] for status in statuses if "fragments" in status), ())
-        asked = await _on_lineage(node, asked, fragments[0]["line"]) if fragments else []
+    if same_lineage := info_of(node.run.mode).same_lineage:
+        section = statuses.get(node.run.mode, {})
+        async with aclosing(_phase_caller(node)) as caller:
+            asked = await resolve_name(same_lineage)(caller, asked, section, node.progress().role)
     reports: dict[PeerID, Report] = {}
     async with trio.open_nursery() as nursery:
         for peer in asked:
@@ -173,14 +166,9 @@ async def ask_members(node: Node) -> None:
         node.ledger.merge_untrusted(reports)
 
 
-async def _on_lineage(node: Node, peers: list[PeerID], line: str) -> list[PeerID]:
-    """Return the peers whose state is ours or descends from it. Others may list discarded work.
-
-    Args:
-      line: the start of our lineage hash, in hexadecimal.
-    """
-    states: dict[PeerID, FragmentStatus] = {}
-    caller = Caller(  # a mode's services belong to the phase, and `node.caller` to the run
+def _phase_caller(node: Node) -> Caller:
+    """A mode's services belong to the phase, whereas `node.caller` belongs to the run."""
+    return Caller(
         node.host,
         hello=Hello(run=node.run.phase_id),
         run_key=node.membership.run_key,
@@ -188,30 +176,6 @@ async def _on_lineage(node: Node, peers: list[PeerID], line: str) -> list[PeerID
         rates=node.rates,
         lulls=node.lulls,
     )
-    async with aclosing(caller), trio.open_nursery() as nursery:
-        for peer in peers:
-            nursery.start_soon(_ask_state, caller, peer, states)
-    if states and node.progress().role == "standby":  # it does not keep its own state current
-        line = max(states.values(), key=lambda state: state.version).lines[0].hex()
-    return [
-        peer
-        for peer, state in states.items()
-        if any(known.hex().startswith(line) for known in state.lines)
-    ]
-
-
-async def _ask_state(caller: Caller, peer: PeerID, states: dict[PeerID, FragmentStatus]) -> None:
-    try:
-        answer = await caller.call(
-            peer, _COLLECTIVE, encode_message(StatusWanted()), deadline_s=_TIMEOUT_S
-        )
-        with caller.guard.blaming(peer):
-            status = decode_message_untrusted(answer.message)
-    except CALL_FAILURES as error:
-        log.debug("no lineage for a report of contributions: peer=%s reason=%s", peer, error)
-        return
-    if isinstance(status, PeerStatus) and status.fragments:
-        states[peer] = status.fragments[0]
 
 
 async def _ask(node: Node, peer: PeerID, reports: dict[PeerID, Report]) -> None:

@@ -8,8 +8,8 @@ import trio
 
 from murmura.node.amendments.store import Store
 from murmura.node.assembly.node import Node
+from murmura.node.modes import info_of
 from murmura.protocols.records import run_key
-from murmura.swarm.pipeline.info import MODE as PIPELINE
 
 _PATIENCE_S: Final = 30.0
 _LOOK_S: Final = 0.5
@@ -21,7 +21,7 @@ async def begins_phase(node: Node) -> bool:
     assert membership.original is not None
     if not node.config.host or await node.checkpoints.scan():
         return False
-    if run.continues and run.mode == PIPELINE and not node.config.new_swarm:
+    if run.continues and info_of(run.mode).stages(run) and not node.config.new_swarm:
         return False  # its members resume from their checkpoints, however long that takes
     author = Store(membership.folder, membership.original).active().phases[-1].amendment.author
     patience_s = _PATIENCE_S * node.rng.uniform(1.0, 2.0)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Final
 
+from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.optimizer import ScheduleSpec
 from murmura.swarm.collective.load import best_method, load, scaling
 from murmura.swarm.collective.methods import check_installed
-from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import check_data, check_wishes
@@ -26,10 +29,28 @@ def _check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
     check_installed(run.settings(CollectiveSpec).method)
 
 
+def _unused_settings(run: RunSpec) -> UnusedSettings:
+    spec = run.settings(CollectiveSpec)
+    with_method = f'with method = "{spec.method}"'
+    if spec.method in ("lion", "one_byte"):
+        yield "collective", ("codec", "aggregate", "outer_rate", "outer_momentum"), with_method
+    if spec.is_zeroth_order:
+        schedule = {item.name for item in dataclasses.fields(ScheduleSpec)} - {"clip_norm"}
+        keys = (item.name for item in dataclasses.fields(run.optimizer))
+        yield "optimizer", tuple(key for key in keys if key not in schedule), with_method
+        yield "data", ("fedprox",), with_method
+    if not spec.tau_max:
+        yield "collective", ("mixing",), "without overlap_steps"
+    if spec.fragments == 1:
+        yield "collective", ("order",), "with one fragment"
+
+
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a whole model on every peer; groups periodically average their outer gradients (DiLoCo)",
     build="murmura.swarm.collective.mode:CollectiveMode",
+    unused_settings=_unused_settings,
+    same_lineage="murmura.swarm.collective.same_lineage:same_lineage",
     stepping=lambda run: "shared" if run.settings(CollectiveSpec).recipe else "parallel",
     shown=(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "rounds", "rounds_missed"),
@@ -67,6 +88,9 @@ INFO: Final = ModeInfo(
     scaling=scaling,
     best_method=best_method,
     nodes_to_start=lambda run: run.settings(CollectiveSpec).peers_to_start,
+    round_steps_max=lambda run: max(
+        run.settings(CollectiveSpec).local_steps, run.training.steps // ROUNDS_MIN
+    ),
     history_files=("signed*",),
     checkpoint_parts=lambda run: (OUTER,),
     is_whole=lambda part, note: part == OWN and own_note(note).alone,

@@ -6,7 +6,7 @@ from typing import Final
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.gossip.load import load
-from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import check_data, check_wishes
@@ -16,10 +16,19 @@ MODEL: Final = "model"
 """The one part of a peer's state."""
 
 
+def _unused_settings(run: RunSpec) -> UnusedSettings:
+    spec = run.settings(GossipSpec)
+    if spec.neighbours != "random":
+        yield "gossip", ("degree",), f'with neighbours = "{spec.neighbours}"'
+    if not spec.correct:
+        yield "gossip", ("target",), "with correct = false"
+
+
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a whole model on every peer, averaged asynchronously with its neighbours",
     build="murmura.swarm.gossip.mode:GossipMode",
+    unused_settings=_unused_settings,
     shown=(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "neighbours_live", "pushes_taken"),
         *("averages", "scale_median", "scale_max", "models_refused", "partition", "waiting_for"),

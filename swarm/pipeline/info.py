@@ -10,7 +10,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions
+from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.forecast import forecast
 from murmura.swarm.pipeline.journal import last_record
 from murmura.swarm.pipeline.load import load
@@ -81,10 +81,17 @@ def nodes_to_start(run: RunSpec) -> int:
     return pipeline.stages * pipeline.replicas_to_start
 
 
+def _unused_settings(run: RunSpec) -> UnusedSettings:
+    spec = pipeline_of(run)
+    if spec.stages == 1:
+        yield "pipeline", ("activations",), "with one stage"
+
+
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a model split into replicated stages; all peers share every optimizer step (SWARM)",
     build="murmura.swarm.pipeline.mode:PipelineMode",
+    unused_settings=_unused_settings,
     stepping=lambda run: "shared",
     shown=(
         *("stage", "step", "steps", "loss", "held_out_loss", "tokens_per_second"),
@@ -139,6 +146,7 @@ INFO: Final = ModeInfo(
     forecast=forecast,
     load=load,
     nodes_to_start=nodes_to_start,
+    stages=lambda run: pipeline_of(run).stages,
     last_members=last_members,
     waits_for=waits_for,
     history_files=("records.*", "vote.*"),

@@ -51,6 +51,7 @@ from murmura.swarm.pipeline.services import (
     wire_of,
 )
 from murmura.swarm.pipeline.sizing import checkpoint_bytes, placement_of
+from murmura.swarm.pipeline.superseded import Superseded
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.initial import InitialState
@@ -118,6 +119,7 @@ class PipelineMode:
         self._goes_back = False
         """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
+        self._superseded = Superseded(context.keeper, context.contributions)
 
     @property
     def limits(self) -> Limits:
@@ -184,6 +186,7 @@ class PipelineMode:
                 folder=context.folder,
             )
             nursery.start_soon(generation.run)
+            nursery.start_soon(self._superseded.run, resources.compute)
             nursery.start_soon(self._prepare_data, peer, generation.client)
             nursery.start_soon(self._presence.run)
             task_status.started()
@@ -260,6 +263,7 @@ class PipelineMode:
             resting=peer is not None
             and (self._waits_to_begin(peer.ledger) or peer.progress.is_advancing),
             diverged=bool(diverged),
+            warnings=self._superseded.warnings,
             problems=tuple(
                 filter(
                     None,
@@ -503,8 +507,10 @@ class PipelineMode:
         self._presence.search(searching=not member and not self._left.is_set())
 
     def _record_learned(self, record: Record) -> None:
-        self._last = record
         peer = self._peer
+        if peer is not None and peer.ledger.record == record:
+            self._superseded.follow(record, self._came_with)
+        self._last = record
         if self._came_with is not None and peer is not None and peer.ledger.member is not None:
             self._is_in(record, self._came_with)
         self._note_membership()

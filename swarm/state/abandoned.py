@@ -43,11 +43,10 @@ class Abandoned:
             f"`murmura checkpoints export PATH --abandoned --step {self.step}` writes that model"
         )
         if run.security.owner_key and run.data.kind != "script":
-            longer = f" --steps {self.step + 1}" if self.step >= run.training.steps else ""
-            text += (
-                f", and with the owner key `murmura amend --rewind {self.step}{longer}`"
-                " returns the run to it"
-            )
+            command = f"murmura amend --rewind {self.step}"
+            if self.step >= run.training.steps:
+                command = f"murmura amend --rewind {self.step} --steps {self.step + 1}"
+            text += f", and with the owner key `{command}` returns the run to it"
         return text
 
 

@@ -118,6 +118,9 @@ class Week:
     def abandoned(self, name):
         return scan_abandoned(self.nodes[name].membership.folder)
 
+    def credited(self, name):
+        return frozenset((e.peer, e.samples) for e in self.nodes[name].ledger.entries())
+
     async def loss(self, name):
         mode = self.mode(name)
         return (await mode._peer.on_model(mode._model.learner.evaluate)).loss
@@ -218,6 +221,38 @@ def test_stale_members_do_not_silently_erase_an_expert(tmp_path, monkeypatch, ta
             assert len(list(item.checkpoint.glob("*/*.safetensors"))) == len(lost)
 
     run(tmp_path, "moe", script, steps=1000, nodes=3)
+
+
+# --- pipeline ---
+
+
+@slow
+def test_a_pipeline_that_resumes_from_a_stale_stage_keeps_the_later_step(tmp_path):
+    async def script(week):
+        for name, stage in {"a": 0, "b": 1, "c": 1, "d": 0}.items():
+            await week.start(name, stage=stage)
+        await week.until(lambda: week.services["b"].status().get("synced") and week.step("b") > 8)
+        await week.stop("b")
+        await week.finish()
+        await week.until(
+            lambda: all(n.checkpoints.status()["version"] == 60 for n in week.nodes.values())
+        )
+        await week.kill("a", "c", "d")
+        for name in "bad":
+            await week.start(name)
+        await week.until(lambda: week.warnings("a"))
+        await week.start("c")
+        await week.until(lambda: week.warnings("c"))
+        for name in "ac":
+            assert [item.step for item in week.abandoned(name)] == [60]
+            assert "--abandoned --step 60" in week.warnings(name)
+        await week.finish()
+        await week.until(lambda: len({week.credited(name) for name in "abc"}) == 1)
+        assert sum(samples for _, samples in week.credited("a")) == 60 * 4
+
+    run(tmp_path, "pipeline", script, steps=60, nodes=2)
+    flags = "--abandoned", "--step", "60", "--also", str(tmp_path / "c")
+    assert export(tmp_path, *flags, node="a", command=CHECKPOINT) == 0
 
 
 # --- any order ---

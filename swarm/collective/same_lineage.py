@@ -1,0 +1,58 @@
+"""Finds the members whose reports of contributions describe our model. No torch here."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import trio
+
+from murmura.protocols.collective.messages import (
+    FragmentStatus,
+    PeerStatus,
+    StatusWanted,
+    decode_message_untrusted,
+    encode_message,
+)
+from murmura.protocols.ids import PeerID
+from murmura.swarm.calls import CALL_FAILURES, Caller
+from murmura.swarm.collective.info import MODE
+
+log = logging.getLogger(__name__)
+
+_TIMEOUT_S: Final = 3.0
+
+
+async def same_lineage(
+    caller: Caller, peers: Sequence[PeerID], section: Mapping[str, Any], role: str
+) -> list[PeerID]:
+    """Return the peers whose state is ours or descends from it. Others may list discarded work."""
+    if not section.get("fragments"):
+        return []
+    line = section["fragments"][0]["line"]
+    states: dict[PeerID, FragmentStatus] = {}
+    async with trio.open_nursery() as nursery:
+        for peer in peers:
+            nursery.start_soon(_ask, caller, peer, states)
+    if states and role == "standby":  # it does not keep its own state current
+        line = max(states.values(), key=lambda state: state.version).lines[0].hex()
+    return [
+        peer
+        for peer, state in states.items()
+        if any(known.hex().startswith(line) for known in state.lines)
+    ]
+
+
+async def _ask(caller: Caller, peer: PeerID, states: dict[PeerID, FragmentStatus]) -> None:
+    try:
+        answer = await caller.call(
+            peer, MODE, encode_message(StatusWanted()), deadline_s=_TIMEOUT_S
+        )
+        with caller.guard.blaming(peer):
+            status = decode_message_untrusted(answer.message)
+    except CALL_FAILURES as error:
+        log.debug("no lineage for a report of contributions: peer=%s reason=%s", peer, error)
+        return
+    if isinstance(status, PeerStatus) and status.fragments:
+        states[peer] = status.fragments[0]
