@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.load import load
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
