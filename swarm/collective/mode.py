@@ -236,6 +236,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             if steps > self._peer.core.round_steps:
                 item = await self._context.keeper.abandon(part, resources.compute, steps=steps)
                 self._abandoned.add(item)
+                self._pace.forget_losses()
+                self._evaluation = self._sample = None  # they describe the abandoned model
                 log.warning("%s", item.notice(self._run))
 
     async def _adopted(self, resources: Resources, supersedes: bool) -> None:

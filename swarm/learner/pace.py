@@ -32,6 +32,10 @@ class Pace:
             self._losses.append(loss)
         self._times_s.append(now_s)
 
+    def forget_losses(self) -> None:
+        """The model has been replaced."""
+        self._losses.clear()
+
     @property
     def loss(self) -> float | None:
         """The mean; None before the first batch."""

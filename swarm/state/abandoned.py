@@ -46,7 +46,7 @@ class Abandoned:
             command = f"murmura amend --rewind {self.step}"
             if self.step >= run.training.steps:
                 command = f"murmura amend --rewind {self.step} --steps {self.step + 1}"
-            text += f", and with the owner key `{command}` returns the run to it"
+            text += f", and `{command}` on this node, with the owner key, returns the run to it"
         return text
 
 

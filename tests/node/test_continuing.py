@@ -154,7 +154,8 @@ def test_a_member_that_was_offline_and_is_further_than_the_owner_prevails(run, k
     assert chain.run.first_step < STEPS // 2
     statuses = run.train("two", "one")
     assert_same(run.opened["two"], before)
-    assert all(status["steps_trained"] <= 12 for status in statuses)
+    # With a recipe, local batches may be smaller than the run's, so their number says nothing.
+    assert all(status["samples_trained"] <= 12 * run.spec.training.batch for status in statuses)
 
 
 @pytest.mark.parametrize("kind", ["recipe", "plain"])

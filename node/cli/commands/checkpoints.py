@@ -248,12 +248,19 @@ def export_command(
         )
     runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
     runs = [run for run in runs if str(run.run_id).startswith(run_id)]
+    left = sorted({c.manifest.version for run in runs for c in run.abandoned})
     if abandoned:
-        runs = [replace(r, checkpoints=r.abandoned, history=ValidationHistory()) for r in runs]
-        if not (runs := [run for run in runs if run.abandoned]):
-            raise NodeError("this node has not left any work behind")
-        if step is None:
-            step = max(c.manifest.version for run in runs for c in run.abandoned)
+        step = _abandoned_step(left, step)
+        runs = [
+            replace(run, checkpoints=run.abandoned, history=ValidationHistory())
+            for run in runs
+            if run.abandoned
+        ]
+    elif step in left and all(c.manifest.version != step for run in runs for c in run.checkpoints):
+        raise NodeError(
+            f"step {step} is work that this node has left behind",
+            f"`murmura checkpoints export PATH --abandoned --step {step}` writes it",
+        )
     facts = _export(
         path, runs, step, merge=merged, best=best, dtype=dtype or "", abandoned=abandoned
     )
@@ -261,6 +268,17 @@ def export_command(
         print_json({"schema_version": 1, **facts})
     else:
         click.echo(f"{path}: step {facts['step']}, {facts['bytes']:,} B")
+
+
+def _abandoned_step(left: Sequence[int], step: int | None) -> int:
+    if not left:
+        raise NodeError("this node has not left any work behind")
+    if step is not None and step not in left:
+        raise NodeError(
+            f"this node has left no work behind at step {step}",
+            f"it has these steps: {', '.join(map(str, left))}",
+        )
+    return left[-1] if step is None else step
 
 
 def export_last_run(

@@ -176,6 +176,7 @@ def test_in_a_verified_run_the_majority_prevails_and_the_work_left_behind_is_kep
         await until(lambda: a.holder and a.mode.detail().get("adoptions"), seconds=120)
         switched.assert_called_once_with(parted_at=parted_at, step=a.version)
         (row,) = a.mode.detail()["abandoned"]
+        assert a.mode.progress().held_out_loss is None, "it was that of the abandoned model"
         assert (row["step"], row["steps"]) == (48, 48 - parted_at)
         assert f"left {row['steps']} steps of training behind at step 48" in warnings(a)
         await trio.sleep(5)
@@ -197,16 +198,18 @@ def test_in_a_verified_run_the_majority_prevails_and_the_work_left_behind_is_kep
         (a.store.folder / "run.msgpack").write_bytes(run.canonical_bytes())
         assert "abandoned" in murmura("list", "--state-dir", state)
         murmura("export", tmp_path / "left.safetensors", "--abandoned", "--state-dir", state)
+        refused = murmura("export", tmp_path / "x", "--step", 48, "--state-dir", state, fails=True)
+        assert "left behind" in refused
         exported = load_file(tmp_path / "left.safetensors")
         torch.testing.assert_close(exported, dict(views), rtol=0, atol=0)
 
     in_world(replace(setting, run=run), script)
 
 
-def murmura(*words):
-    result = CliRunner().invoke(checkpoints.command, list(map(str, words)), catch_exceptions=False)
-    assert result.exit_code == 0, result.output
-    return result.output
+def murmura(*words, fails=False):
+    result = CliRunner().invoke(checkpoints.command, list(map(str, words)))
+    assert bool(result.exit_code) == fails, result.exception
+    return str(result.exception) if fails else result.output
 
 
 @pytest.mark.parametrize(
