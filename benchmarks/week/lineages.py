@@ -36,11 +36,12 @@ class Lineages:
     def has_member(self, line: bytes, peer: PeerID) -> bool:
         return any(member_name(peer) in each.members for each in self.rounds_to(line))
 
-    def abandoned(self, old: bytes, new: bytes, peer: PeerID) -> tuple[int, int]:
+    def abandoned(self, old: bytes, new: bytes, peer: PeerID, first_step: int) -> tuple[int, int]:
         """Return the rounds and the steps that a peer took part in, and that `new` lacks."""
         kept, rounds, steps = set(self.rounds_to(new)), 0, 0
         for each in self.rounds_to(old):
             if each not in kept and member_name(peer) in each.members:
                 parent = self._rounds.get(each.parent)
-                rounds, steps = rounds + 1, steps + each.version - (parent.version if parent else 0)
+                since = parent.version if parent else first_step
+                rounds, steps = rounds + 1, steps + each.version - since
         return rounds, steps

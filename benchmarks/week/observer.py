@@ -91,7 +91,8 @@ class Observer:
 
     def adopted(self, volunteer: Volunteer, version: int, old: History, new: History) -> None:
         lineages, now_s = volunteer.world.lineages, trio.current_time()
-        rounds, steps = lineages.abandoned(old.lines[0], new.lines[0], volunteer.me)
+        first_step = volunteer.run.origin.step
+        rounds, steps = lineages.abandoned(old.lines[0], new.lines[0], volunteer.me, first_step)
         self.note("adoptions", f"{volunteer}: {old.version} -> {new.version}, leaving {steps}")
         seen = self._seen.setdefault(volunteer, _Seen())
         seen.versions.clear()

@@ -5,7 +5,7 @@ import pytest
 from benchmarks.week.week import play
 
 QUICK = (1, 3)
-REGRESSIONS = (11, 52)
+REGRESSIONS = (11, 52, 1087)
 
 
 @pytest.fixture(scope="module")
