@@ -250,7 +250,6 @@ class Collective:
     def start(self, now_s: float) -> list[CollectiveEffect]:
         """Start training, or first catch up. A checkpoint of a finished run needs no catching up."""
         is_over = self.step >= self._schedule.steps and not self._last_due()
-        is_over &= not any(map(self._lacks_last, self.fragments))
         self.ready = is_over if self._kept else self._founds
         if self.ready:
             self.progress.wake_at_s = now_s + CHECK_S
@@ -592,7 +591,7 @@ class Collective:
         # An empty outer gradient counts as one step, so that the peer can complete a group.
         weight = min(max(1, fragment.trained), int(self._spec.averaging.weight_max))
         alone = all(peer in self.progress.apart for peer in self.contacts)
-        alone |= version >= self._last_version > fragment.version + LAST_ROUNDS_MAX
+        alone |= version >= self._last_version and fragment.version < self._schedule.steps
         alone |= self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
         return BeginRound(index, version, fragment.line, weight, alone)
 
