@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 import trio
 
+from murmura.protocols.answers import Answers
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
@@ -177,6 +178,8 @@ class Progress:
     loss: float | None = None
     """Of training, lately."""
     held_out_loss: float | None = None
+    answers: Answers | None = None
+    """Of the final model, in a run on conversations."""
     samples_trained: int | None = None
     """By this node since it started, in a mode whose `step` may stand still meanwhile."""
     samples_per_second: float | None = None
