@@ -32,6 +32,13 @@ class PeerUnreachableError(Exception):
         self.reason = reason
 
 
+class NotServedError(PeerUnreachableError):
+    """The peer is connected but has no handler for the protocol, as while it loads its model."""
+
+    def __init__(self, peer: PeerID, protocol: str) -> None:
+        super().__init__(peer, f"it does not serve {protocol} at present")
+
+
 class Stream(Protocol):
     """One bidirectional byte stream to an authenticated peer. One reader and one writer at a time."""
 

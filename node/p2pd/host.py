@@ -42,6 +42,7 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import (
     Notice,
+    NotServedError,
     PeerUnreachableError,
     Stream,
     StreamClosedError,
@@ -295,6 +296,8 @@ class P2pdHost:
         try:
             return await self._client.open_stream(peer, protocol)
         except (P2pdGoneError, P2pdRefusedError) as error:
+            if "protocols not supported" in str(error):  # libp2p's wording
+                raise NotServedError(peer, protocol) from error
             raise PeerUnreachableError(peer, str(error)) from error
 
     async def serve(self, protocol: str, handler: StreamHandler) -> None:

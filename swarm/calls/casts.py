@@ -10,7 +10,7 @@ import trio
 
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
+from murmura.protocols.ports import NotServedError, PeerUnreachableError, StreamClosedError
 from murmura.swarm.calls.messages import CallError
 from murmura.swarm.calls.pool import PooledChannel
 from murmura.swarm.calls.traffic import TrafficTable
@@ -84,7 +84,7 @@ class Outboxes:
         try:
             queue.send_nowait(message)
         except trio.WouldBlock:
-            self._drop(peer, service, 1, "the peer does not read fast enough")
+            self._drop(peer, service, 1, "the peer does not read fast enough", logging.WARNING)
 
     async def _send_all(
         self, peer: PeerID, service: str, waiting: trio.MemoryReceiveChannel[Any]
@@ -119,31 +119,45 @@ class Outboxes:
             with trio.fail_after(self._send_s_max):
                 pooled = await self._cast_over(pooled, peer, service, message)
         except trio.TooSlowError:
-            problem = "the peer does not read"
+            problem, level = "the peer does not read", logging.WARNING
         except PeerUnreachableError as error:
-            problem = str(error)
+            problem, level = str(error), _level_of(error)
             self._unreachable(peer)
         except (CallError, RemoteProtocolError, StreamClosedError) as error:
-            problem = str(error)
+            problem, level = str(error), _level_of(error)
         else:
             self._traffic.of(service).casts += 1
             self._last_problem.pop((peer, service), None)
             return pooled
-        self._drop(peer, service, 1 + _empty(waiting), problem)
+        self._drop(peer, service, 1 + _empty(waiting), problem, level)
         if pooled is not None:
             await pooled.channel.aclose()
         return None
 
-    def _drop(self, peer: PeerID, service: str, count: int, problem: str) -> None:
+    def _drop(self, peer: PeerID, service: str, count: int, problem: str, level: int) -> None:
         self._traffic.of(service).casts_dropped += count
         if self._last_problem.get((peer, service)) == problem:
             return  # a repeating state is logged when its reason changes
         self._last_problem[peer, service] = problem
         if len(self._last_problem) > _PROBLEMS_KEPT:
             del self._last_problem[next(iter(self._last_problem))]
-        log.warning(
-            "casts dropped: peer=%s service=%s count=%d reason=%s", peer, service, count, problem
+        log.log(
+            level,
+            "casts dropped: peer=%s service=%s count=%d reason=%s",
+            peer,
+            service,
+            count,
+            problem,
         )
+
+
+def _level_of(error: Exception) -> int:
+    """Peers that are loading, leaving or gone are normal, and need no action from a user."""
+    if isinstance(error, NotServedError):
+        return logging.DEBUG
+    if isinstance(error, CallError):
+        return logging.INFO if error.code in ("busy", "draining") else logging.WARNING
+    return logging.WARNING if isinstance(error, RemoteProtocolError) else logging.INFO
 
 
 def _empty(waiting: trio.MemoryReceiveChannel[Any]) -> int:

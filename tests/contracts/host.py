@@ -11,7 +11,13 @@ import trio
 import trio.testing
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
+from murmura.protocols.ports import (
+    Host,
+    NotServedError,
+    PeerUnreachableError,
+    Stream,
+    StreamClosedError,
+)
 from tests.fakes.signer import SeededSigner
 from tests.patience import PATIENCE_S
 
@@ -75,7 +81,7 @@ class HostContract:
     def test_a_protocol_that_is_not_served_is_refused(self) -> None:
         async def check(a: Host, b: Host) -> None:
             await connect(a, b)
-            with pytest.raises((PeerUnreachableError, StreamClosedError)):
+            with pytest.raises((NotServedError, StreamClosedError)):
                 await exchange_one_byte(a, b.peer_id)
 
         self.run(check)

@@ -17,6 +17,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import (
     Buffer,
     Notice,
+    NotServedError,
     PeerUnreachableError,
     Stream,
     StreamClosedError,
@@ -263,7 +264,7 @@ class MemoryNetwork:
         here, there = self.presence(opener), self.presence(server)
         handler = there.handlers.get(protocol)
         if handler is None:
-            raise PeerUnreachableError(server, f"does not serve {protocol}")
+            raise NotServedError(server, protocol)
         link = self.link(opener, server)
         forth, back = _Pipe(link), _Pipe(link)
         ours, theirs = MemoryStream(server, back, forth), MemoryStream(opener, forth, back)

@@ -15,6 +15,7 @@ from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Answer, CallError, CallTimeoutError, Incoming, Rates, Refusal
 from murmura.swarm.calls.channel import allocate, recycle
 from tests.fakes.host import MemoryStream
+from tests.fakes.signer import SeededSigner
 from tests.swarm.calling import SERVICE, echo, run, tensor, two_nodes
 
 pytestmark = pytest.mark.trio
@@ -332,6 +333,23 @@ def test_casting_never_waits_and_drops_what_a_deaf_peer_does_not_read() -> None:
             nursery.cancel_scope.cancel()
 
     run(main)
+
+
+@pytest.mark.parametrize(("is_gone", "level"), [(False, "DEBUG"), (True, "INFO")])
+def test_a_peer_that_is_loading_or_gone_is_no_alarm(
+    caplog: pytest.LogCaptureFixture, is_gone: bool, level: str
+) -> None:
+    async def main() -> None:
+        async with two_nodes() as pair, trio.open_nursery() as nursery:
+            await nursery.start(pair.caller.run)
+            peer = SeededSigner(99).peer_id if is_gone else pair.there.peer_id
+            await pair.caller.cast(peer, SERVICE, "unheard")
+            await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+
+    with caplog.at_level("DEBUG", "murmura.swarm.calls.casts"):
+        run(main)
+    assert [r.levelname for r in caplog.records if "casts dropped" in r.message] == [level]
 
 
 def test_casts_to_a_peer_that_is_gone_are_dropped_and_later_ones_arrive() -> None:
