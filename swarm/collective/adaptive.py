@@ -40,7 +40,7 @@ class AdaptivePeer(CollectivePeer):
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._group_evaluates = False
-        self._throughput = Throughput(self.core.budget.batch)
+        self._throughput = Throughput(self.core.budget.batch, self._evaluate_every)
         self._was_shared = False
 
     def _new_core(self, **options: Any) -> SampledCollective:
@@ -52,11 +52,10 @@ class AdaptivePeer(CollectivePeer):
     def annotate(self, progress: Progress) -> Progress:
         """Add the run's speed, the speedup and any standby to a progress report."""
         core, recent = self.core, self._throughput.recent
-        overall = self._speedup(self._throughput.overall, shared=self._was_shared)
         progress = replace(
             progress,
             steps_per_second=recent / core.budget.batch if recent else None,
-            speedup=overall if core.finished else self._speedup(recent, shared=self._is_shared),
+            speedup=self._overall_speedup if core.finished else self._recent_speedup,
         )
         if core.in_reserve:
             return replace(
@@ -78,7 +77,7 @@ class AdaptivePeer(CollectivePeer):
                 waiting_for=f"{what} (on standby: averaging with this machine costs more time than it saves)",
             )
         if core.is_outside and not progress.waiting_for:
-            return replace(progress, resting=True, waiting_for="a share of the next round")
+            return replace(progress, resting=True, waiting_for="the next round, to start training")
         return progress
 
     def detail(self) -> dict[str, Any]:
@@ -99,11 +98,21 @@ class AdaptivePeer(CollectivePeer):
     def _is_shared(self) -> bool:
         return len(self.core.plan.shares) > 1 or self.core.is_outside
 
-    def _speedup(self, rate: float | None, *, shared: bool) -> float | None:
-        alone = self._throughput.alone(self.core.workload.cost)
+    @property
+    def _recent_speedup(self) -> float | None:
+        rate, alone = self._throughput.recent, self._throughput.alone(self.core.workload.cost)
         if not (rate and alone):
             return None
-        return round(min(rate / alone, self._capacity), 2) if shared else 1.0
+        return round(min(rate / alone, self._capacity), 2) if self._is_shared else 1.0
+
+    @property
+    def _overall_speedup(self) -> float | None:
+        """Neither the last steps nor the members of the last round stand for the whole run."""
+        rate = self._throughput.overall
+        alone = self._throughput.alone_overall(self.core.workload.cost)
+        if not (rate and alone):
+            return None
+        return round(rate / alone, 2) if self._was_shared else 1.0
 
     @property
     def _capacity(self) -> float:
@@ -135,7 +144,8 @@ class AdaptivePeer(CollectivePeer):
         trained: TrainedBatch = await self._run_batch(lambda: holder.train_work(wanted.step, work))
         step_s, samples = trio.current_time() - started_s, len(work.positions)
         holder.training_seconds += step_s
-        self._throughput.stepped(samples, step_s)
+        gradient_s = min(step_s, trained.gradient_s or step_s)
+        self._throughput.stepped(samples, step_s, step_s - gradient_s)
         self._hooks.trained(replace(trained, samples=samples))
         if trained.finite:
             await self._hooks.stepped()
@@ -143,7 +153,6 @@ class AdaptivePeer(CollectivePeer):
             self._hooks.evaluated(evaluation)
         if self.screening:
             await self.screening.let_finish(0, step_s / 4)
-        gradient_s = min(step_s, trained.gradient_s or step_s)
         self._driver.feed(
             TimedStep(trio.current_time(), trained.finite, samples, gradient_s, step_s - gradient_s)
         )
@@ -168,5 +177,7 @@ class AdaptivePeer(CollectivePeer):
             return None
         self._group_evaluates, started_s = False, trio.current_time()
         evaluation = await self._compute.run_own(self._holder.evaluate, self._retain)
-        self.core.allow_delay(trio.current_time() - started_s + SAMPLE_SECONDS_MAX)
+        took_s = trio.current_time() - started_s
+        self._throughput.evaluated(took_s)
+        self.core.allow_delay(took_s + SAMPLE_SECONDS_MAX)
         return evaluation

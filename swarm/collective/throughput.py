@@ -20,18 +20,36 @@ class _Mark:
     members: int
 
 
+@dataclass(slots=True)
+class _Mean:
+    total: float = 0.0
+    count: int = 0
+
+    def add(self, total: float, count: int = 1) -> None:
+        self.total += total
+        self.count += count
+
+    @property
+    def value(self) -> float:
+        return self.total / self.count if self.count else 0.0
+
+
 class Throughput:
     """Rates are in samples per second, and None until they have been measured.
 
     Args:
       batch: the run's global batch.
+      evaluate_every: the steps between the evaluations of a machine that trains alone; 0 for none.
     """
 
-    def __init__(self, batch: int) -> None:
+    def __init__(self, batch: int, evaluate_every: int = 0) -> None:
         self._batch = batch
+        self._evaluate_every = evaluate_every
         self._marks: deque[_Mark] = deque(maxlen=_RECENT)
         self._full_steps_s: deque[float] = deque(maxlen=_RECENT)
         self._samples, self._seconds = 0, 0.0
+        self._sample_s, self._overhead_s = _Mean(), _Mean()
+        self._full_step_s, self._evaluation_s = _Mean(), _Mean()
         self.recent: float | None = None
         """The run's rate over the last rounds with the same number of members."""
 
@@ -52,9 +70,19 @@ class Throughput:
         """A state was fetched, whose work took an unknown time."""
         self._marks.clear()
 
-    def stepped(self, samples: int, seconds: float) -> None:
+    def stepped(self, samples: int, seconds: float, overhead_s: float = 0.0) -> None:
+        """This machine took a step, of which `overhead_s` did not depend on the batch size."""
         if samples == self._batch:
             self._full_steps_s.append(seconds)
+        if not self._marks:  # `overall` does not cover this time, which includes the warm-up
+            return
+        self._sample_s.add(seconds - overhead_s, samples)
+        self._overhead_s.add(overhead_s)
+        if samples == self._batch:
+            self._full_step_s.add(seconds)
+
+    def evaluated(self, seconds: float) -> None:
+        self._evaluation_s.add(seconds)
 
     @property
     def overall(self) -> float | None:
@@ -62,7 +90,7 @@ class Throughput:
         return self._samples / self._seconds if self._seconds else None
 
     def alone(self, cost: Cost) -> float | None:
-        """Return this machine's rate: the faster of the extrapolated and the measured one.
+        """Return this machine's recent rate: the faster of the extrapolated and the measured one.
 
         Both can be too low, because small batches are inefficient and full ones may be from a busy
         time.
@@ -70,4 +98,17 @@ class Throughput:
         step_s = cost.step_s(self._batch)
         if len(self._full_steps_s) >= _STEPS_MIN:
             step_s = min(step_s, statistics.median(self._full_steps_s))
-        return self._batch / step_s if step_s else None
+        return self._rate(step_s)
+
+    def alone_overall(self, cost: Cost) -> float | None:
+        """Return this machine's rate over the same time as `overall`, or else its recent rate."""
+        step_s = Cost(self._sample_s.value, self._overhead_s.value).step_s(self._batch)
+        if self._full_step_s.count >= _STEPS_MIN:
+            step_s = min(step_s, self._full_step_s.value)
+        return self._rate(step_s) or self.alone(cost)
+
+    def _rate(self, step_s: float) -> float | None:
+        """The run's rate includes its evaluations, so that of one machine must too."""
+        every = self._evaluate_every
+        evaluation_s = self._evaluation_s.value / every if every else 0.0
+        return self._batch / (step_s + evaluation_s) if step_s else None

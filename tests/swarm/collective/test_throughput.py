@@ -1,5 +1,7 @@
 """The rates that users see of a run whose work is shared."""
 
+import pytest
+
 from murmura.node.assembly.pace import Pace as NodePace
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.throughput import Throughput
@@ -40,3 +42,24 @@ def test_the_own_rate_counts_actual_batch_sizes():
     for now_s, samples in enumerate((None, 2, 4)):
         pace.trained(now_s, 1.0, samples)
     assert (pace.samples_per_second, pace.samples_trained) == (3, 14)
+
+
+def test_the_final_speedup_is_that_of_the_clock():
+    """Alone, 100 steps of 1 s and 10 evaluations of 5 s take 150 s. Two peers evaluate half as often."""
+    throughput, now_s = Throughput(8, evaluate_every=10), 0.0
+    throughput.stepped(4, 30.0)  # the warm-up
+    throughput.advanced(now_s, 0, 2)
+    for step in range(1, 101):
+        step_s = 0.6 if step <= 75 else 0.2  # the last steps are not typical
+        throughput.stepped(4, step_s)
+        now_s += step_s + 0.1
+        if step % 20 == 0:
+            throughput.evaluated(5.0)
+            now_s += 5.0
+        throughput.advanced(now_s, 8 * step, 2)
+    speedup = throughput.overall / throughput.alone_overall(Cost(0.2 / 4))
+    assert speedup == pytest.approx(150 / now_s)
+
+
+def test_a_node_without_steps_in_the_measured_time_uses_its_estimate():
+    assert Throughput(8).alone_overall(Cost(0.5)) == 2
