@@ -18,6 +18,7 @@ from murmura.node.control.server import Handler, Params
 from murmura.node.errors import ControlError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.logs import utc_text
+from murmura.node.run.join_command import join_command
 from murmura.node.services import Trains
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
@@ -107,12 +108,15 @@ class _Commands:
                 "not-now", "the transport has no addresses yet", "try again in a second"
             )
         invite = node.membership.invite(addresses)
+        command = join_command(node.membership, node.config, node.data_place)
         return {
             "schema_version": SCHEMA_VERSION,
             "invite": invite.to_text(),
             "run_id": str(invite.run),
             "addresses": list(invite.addresses),
             "secret": invite.is_secret,
+            "command": command.text(invite.to_text()),
+            "note": command.note or None,
         }
 
     async def drain(self, params: Params) -> dict[str, Any]:

@@ -64,6 +64,8 @@ from murmura.node.life.state import NodeLife
 from murmura.node.p2pd.relay import Relay
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.file import data_place, memory_max_bytes, written_pattern
+from murmura.node.run.join_command import join_command
+from murmura.node.run.last_flags import keep_flags, restored_flags
 from murmura.node.run.last_run import RESTARTED, keep_last_run
 from murmura.node.run.membership import Membership, resolve
 from murmura.node.security.banning import Banning
@@ -119,6 +121,9 @@ def run_daemon(effective: Effective, *, new_epoch: bool = False) -> None:
             logs.add_file(effective.paths.log)
             log.info("log file: %s", effective.paths.log, extra=logs.DISPLAY)
         keep_last_run(config, effective.paths, startup.membership.run_id)
+        keep_flags(effective, startup.membership.run_id)
+        if flags := restored_flags(effective):
+            log.info("resuming with the flags of the last start: %s", flags, extra=logs.DISPLAY)
         try:
             pauses = trio.run(serve, startup)
         except BaseExceptionGroup as group:
@@ -235,6 +240,7 @@ async def serve(
         raise node.fatal
     if node is not None and opened is None and not life.starts_again:
         node.checkpoints.require_written()
+        log.info("stopped: %s", terminal.checkpoint_line(node), extra=logs.DISPLAY)
     return life.starts_again
 
 
@@ -322,11 +328,14 @@ def _say_ready(node: Node, supervisor: Supervisor, *, aloud: bool) -> None:
     begins = node.membership.first or bool(node.config.run)
     if aloud and begins and not node.membership.run_key:
         invite = node.membership.invite(node.host.addresses())
+        command = join_command(node.membership, node.config, node.data_place)
         # The one line of this command that is a result, so it goes to stdout. A private run's invite is a secret and
         # stdout may be a log: `murmura invite` prints that one.
         with suppress(OSError):  # the terminal may be closed: a pause starts this program again
-            sys.stdout.write(f"murmura run --join {invite.to_text()}\n")
+            sys.stdout.write(f"{command.text(invite.to_text())}\n")
             sys.stdout.flush()
+        if command.note:
+            log.info("to join: %s", command.note, extra=logs.NO_DISPLAY)  # see `terminal.show`
         if not invite.addresses:
             log.warning(
                 "this invite names no address: peers cannot join while this machine has no network"

@@ -231,7 +231,7 @@ class RunFiles:
             if self._text is not None:
                 await node.given.offer(self._text, data.sha256)
             elif private or node.config.share_text:
-                log.info("text: %s", who_gets(data, private=private, shared=True))
+                log.info("text: %s", who_gets(private=private))
                 own = self._folder / OWN_TEXT
                 if not own.exists() or not await node.given.offer(own, data.sha256):
                     await trio.to_thread.run_sync(self._write_text, own, data)

@@ -15,9 +15,10 @@ import trio
 
 from murmura.node.assembly.node import Node
 from murmura.node.host.config import Effective
-from murmura.node.run.file_places import who_gets
+from murmura.node.run.join_command import JoinCommand, join_command
+from murmura.protocols.answers import answers_text
 from murmura.protocols.life import LifeState
-from murmura.protocols.run import HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.shown import duration, shown
 from murmura.swarm.mode import Progress
 
@@ -67,11 +68,13 @@ def end_lines(
     cpu_s: float | None,
     *,
     suffix: str = ".safetensors",
+    chats: bool = False,
 ) -> str:
     """Return what a person wants to know once a run is trained: what it took, and where the model is.
 
     Args:
       suffix: of what is exported; a folder has none.
+      chats: the model was trained in a chat format.
     """
     file = "".join(c if c.isalnum() or c in "-_" else "-" for c in name).strip("-") or "model"
     work = "" if cpu_s is None else f", {duration(cpu_s)} of one core"
@@ -79,28 +82,49 @@ def end_lines(
     gain = ""
     if progress.speedup is not None:
         gain = f"throughput: {progress.speedup:.1f}x this machine alone, while it took part\n"
+    score = answers_text(progress.answers) if progress.answers else ""
+    answers = score and f"answers: {score}; `murmura eval` asks all rows\n"
+    use = "murmura chat" if chats else "murmura generate"
     return (
-        f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n{gain}"
-        f"the model: murmura export {file}{suffix}, then murmura generate {file}{suffix}\n"
+        f"trained: {progress.steps:,} steps; this node took {duration(took_s)}{work}\n{gain}{answers}"
+        f"the model: murmura export {file}{suffix}, then {use} {file}{suffix}\n"
         f"{warnings}this node keeps serving the model to its peers until you press Ctrl-C"
     )
 
 
-def first_lines(
-    run: RunSpec | None, *, private: bool = False, shared: bool = False
-) -> Iterator[str]:
-    """Yield what helps at the start; `run` is None while it is not known yet."""
-    if run is not None and isinstance(run.data, TextSpec) and not run.data.pattern.startswith("{"):
-        yield who_gets(run.data, private=private, shared=shared)
-    if run is not None and run.has_own_data:
-        yield "your data stays on this machine; others join with `murmura run THEIR_DATA --join INVITE`"
+def has_chat_format(run: RunSpec) -> bool:
+    """Tell whether the run's model is to be used with `murmura chat`."""
+    chat = run.data.chat if isinstance(run.data, ExamplesSpec | OwnDataSpec) else None
+    return isinstance(run.data, ChatsSpec) or (chat is not None and chat.template != "bare")
+
+
+def first_lines(join: JoinCommand) -> Iterator[str]:
+    """Yield what helps at the start."""
+    if join.note:
+        yield f"other peers join with `{join.text()}`, and `murmura invite` prints the invite"
+        yield join.note
     yield "Ctrl-C saves a checkpoint and exits, and `murmura run` resumes; `murmura status --watch` shows more"
+
+
+def checkpoint_line(node: Node) -> str:
+    """Say what is on disk, once a node has stopped without losing state."""
+    if not node.checkpoints.enabled:
+        return "no checkpoint was written, because checkpoints are turned off"
+    stored, progress = node.checkpoints.status(), node.progress()
+    if stored["version"] is None:
+        return "no checkpoint was written, because this node held no trained model"
+    # Final rounds count beyond the last step, and experts count steps of their own.
+    step = min(stored["version"], node.run.training.steps)
+    if progress.step is None and not stored["written"]:
+        return f"the newest checkpoint is still that of step {step:,}; `murmura run` resumes"
+    if progress.step is not None and not node.run.shares_steps:
+        step = progress.step
+    return f"checkpoint saved at step {step:,}; `murmura run` resumes"
 
 
 async def show(node: Node) -> None:
     """Write to standard output until the run is trained, or until cancelled."""
-    private = node.membership.run_key is not None
-    for line in first_lines(node.membership.spec, private=private, shared=node.config.share_text):
+    for line in first_lines(join_command(node.membership, node.config, node.data_place)):
         _say(line)
     pause_s, last = FIRST_S, ""
     while True:
@@ -113,7 +137,8 @@ async def show(node: Node) -> None:
             usage = node.usage.cpu_seconds if node.usage is not None else None
             took_s = trio.current_time() - node.started_s
             suffix = "-tuned" if isinstance(node.run.model, HuggingFaceSpec) else ".safetensors"
-            _say(end_lines(progress, node.run.name, took_s, usage, suffix=suffix))
+            chats = has_chat_format(node.run)
+            _say(end_lines(progress, node.run.name, took_s, usage, suffix=suffix, chats=chats))
             return
         begun = progress.step is not None or progress.waiting_for
         line = (

@@ -217,7 +217,7 @@ class Setting:
     key: str
     value: Any
     origin: str
-    """`default`, `file PATH`, `env NAME` or `flag --name`."""
+    """`default`, `file PATH`, `env NAME`, `flag --name` or `last start`."""
     secret: bool
 
 

@@ -38,7 +38,7 @@ PHRASES_MAX: Final = 1024
 FILE_BYTES_MAX: Final = 5_000_000
 """A log file is rotated at this size, and one earlier file is kept."""
 DISPLAY: Final = {"display": True}
-"""Pass as `extra` to show a record below WARNING in the terminal too."""
+"""Pass as `extra` to show a record below WARNING in the terminal too. A text in place of True is shown instead."""
 NO_DISPLAY: Final = {"display": False}
 """Pass as `extra` for a warning that the terminal shows in another form."""
 
@@ -173,7 +173,9 @@ class TerminalFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         level = f"{record.levelname.lower()}: " if record.levelno >= logging.WARNING else ""
         details = " (the log has the traceback)" if record.exc_info else ""
-        return f"{level}{shown(record.getMessage())}{details}"
+        display = getattr(record, "display", None)
+        message = display if isinstance(display, str) else record.getMessage()
+        return f"{level}{shown(message)}{details}"
 
 
 class JsonFormatter(logging.Formatter):

@@ -150,7 +150,8 @@ class NodeLife:
         match effect:
             case Entered(state, reason):
                 # A phrase for each state: of one that comes and goes, the others are still seen.
-                log.info(f"state: {state} (%s)", reason, extra=DISPLAY)  # noqa: G004
+                extra = {"display": "state: active"} if state is LifeState.SERVING else DISPLAY
+                log.info(f"state: {state} (%s)", reason, extra=extra)  # noqa: G004
                 if self._on_change:
                     self._on_change(self.snapshot)
             case Redial():

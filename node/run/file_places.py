@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.run.file import refused_pattern
-from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, TextSpec
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.huggingface.folder import folder_of
 from murmura.swarm.mode_info import NodeOptions
 
@@ -49,21 +49,11 @@ def text_from_members(run: RunSpec, node_options: NodeOptions, folder: Path) -> 
     return folder / TEXT
 
 
-def who_gets(data: TextSpec, *, private: bool, shared: bool) -> str:
-    """Say how others join, and whether they get the run's text from here.
-
-    Args:
-      private: only who has an invite takes part.
-      shared: the setting `share_text`.
-    """
-    how = "`murmura invite` prints the invite for other peers"
-    if not isinstance(data, DocumentsSpec) or not (private or shared):
-        more = ", unless this node is started with --share-text or --private"
-        more = more if isinstance(data, DocumentsSpec) else ""
-        return f"{how}; each needs a copy of the same text: --data PATH{more}"
+def who_gets(*, private: bool) -> str:
+    """Say who can download the text that a node serves."""
     if private:
-        return f"{how}; anyone with the invite can download the run's text"
-    return f"{how}; the run is public, so anyone who finds it can download its text"
+        return "anyone with the invite can download the run's text"
+    return "the run is public, so anyone who finds it can download its text"
 
 
 def remember_model_folder(run: RunSpec, folder: Path) -> None:

@@ -1,7 +1,7 @@
 """The run that this state folder's node was last in, so that `murmura run` alone goes on with it.
 
 Kept are the settings that named it, as far as they would be given again: a run file (its content is in the run's folder),
-an invite, more addresses, and where its data is. What a setting says today goes before all of this.
+an invite, more addresses, and where its data is. `last_flags` has the other flags. Current settings take precedence.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from murmura.node.host.config import Effective, Multiaddr, NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import Paths
 from murmura.node.run.file import data_place, written_pattern
+from murmura.node.run.last_flags import with_last_flags
 from murmura.node.run.membership import kept_addresses
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -84,13 +85,20 @@ def with_last_run(effective: Effective) -> Effective:
         data=config.data or last.data,
         data_folders=config.data_folders or last.data_folders,
     )
-    return dataclasses.replace(effective, config=config)
+    effective = dataclasses.replace(effective, config=config)
+    return effective if gone else with_last_flags(effective, RunID(last.run))
 
 
 def last_run_of(paths: Paths) -> RunID | None:
     """Name the run that the node of this folder was in last; None when it was in none."""
     last = _read(paths.last_run) or _newest(paths)
     return RunID(last.run) if last is not None else None
+
+
+def last_data_of(paths: Paths, run: RunID) -> str:
+    """Return where the node last read this run's data, or "" if it has been in another run since."""
+    last = _read(paths.last_run)
+    return last.data if last is not None and last.run == bytes(run) else ""
 
 
 def was_started_from(paths: Paths, file: Path) -> bool:

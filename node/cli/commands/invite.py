@@ -16,7 +16,8 @@ def command(
 ) -> None:
     """Print an invite to this node's run.
 
-    Anyone who has it can join with `murmura run --join INVITE`.
+    Anyone who has it can join with `murmura run --join INVITE`. If the run does not share its
+    data, they also pass their own copy; the complete command is printed on stderr.
     """
     with connect(state_dir, runtime_dir, config_file) as client:
         answer = client.call("invite")
@@ -24,6 +25,12 @@ def command(
         print_json(answer)
         return
     click.echo(answer["invite"])
+    if join := answer.get("command"):  # older daemons have none
+        # stderr may be a log, so a private run's key is not repeated there.
+        join = join.replace(answer["invite"], "INVITE") if answer["secret"] else join
+        click.echo(f"To join: {join}", err=True)
+    if note := answer.get("note"):
+        click.echo(f"{note[0].upper()}{note[1:]}.", err=True)
     if answer["secret"]:
         click.echo(
             "This run is private: the invite contains its key. Treat it like a password.", err=True

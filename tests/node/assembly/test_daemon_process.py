@@ -69,15 +69,16 @@ def test_two_commands_make_a_swarm_and_sigterm_ends_it_in_good_order(
 def test_sigkill_leaves_no_child_and_the_same_place_can_be_taken_at_once(
     tmp_path: Path, started: list[Daemon]
 ) -> None:
-    first = start(started, tmp_path, "node")
+    run_file = str(write_run_file(tmp_path))
+    first = start(started, tmp_path, "node", "--run", run_file, "--http-listen", "0")
     first.wait_ready()
     first.wait_until(lambda s: s["services"]["directory"]["pid"])
     assert len(first.family()) >= 3
     first.kill()
     assert first.left_behind() == set()
-    again = start(started, tmp_path, "node")
+    started.append(again := Daemon(tmp_path / "node"))
     again.wait_ready()
-    assert again.json("status")["node"]["peer_id"]
+    assert again.json("status")["network"]["http"], "a resumed node keeps its flags"
 
 
 def test_a_second_signal_leaves_without_draining(tmp_path: Path, started: list[Daemon]) -> None:
@@ -115,6 +116,7 @@ def test_a_signal_to_the_whole_group_leaves_the_transport_until_the_node_has_dra
     assert daemon.left_behind() == set()
     log = daemon.log.read_text()
     assert "drained: " in log
+    assert "checkpoint" in log.splitlines()[-1].partition(" stopped: ")[2]
     assert "starting it again" not in log
     assert "service failed" not in log
 

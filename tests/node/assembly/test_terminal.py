@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
-import dataclasses
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
 
-from murmura.node.assembly.terminal import end_lines, first_lines, progress_line, replaces_log
+from murmura.node.assembly.terminal import (
+    end_lines,
+    first_lines,
+    has_chat_format,
+    progress_line,
+    replaces_log,
+)
 from murmura.node.host.config import load
-from murmura.protocols.run import DocumentsSpec
+from murmura.node.host.logs import TerminalFormatter
+from murmura.node.life.state import NodeLife
+from murmura.node.run.join_command import JoinCommand
+from murmura.protocols.answers import Answers, Score
+from murmura.protocols.run.data import ChatsSpec, TurnsSpec
 from murmura.swarm.mode import Progress
 from tests.swarm.tiny import tiny_run
 
@@ -34,25 +45,41 @@ def test_the_end_names_commands_that_work_for_any_name_of_a_run() -> None:
     assert "murmura export Oma-s-Briefe--rm--rf.safetensors" in lines
 
 
-def test_whoever_has_text_of_his_own_is_told_that_friends_need_it() -> None:
-    assert any("--data" in line for line in first_lines(tiny_run()))
-    assert not any("--data" in line for line in first_lines(None))
+def test_the_start_says_how_others_join() -> None:
+    how, note, _ = first_lines(JoinCommand("letters", "each member needs a copy"))
+    assert "`murmura run letters --join INVITE`" in how
+    assert note == "each member needs a copy"
+    assert len(list(first_lines(JoinCommand()))) == 1
 
 
-@pytest.mark.parametrize(
-    ("private", "shared", "says"),
-    [
-        (False, False, "needs a copy"),
-        (False, True, "anyone who finds it"),
-        (True, False, "anyone with the invite"),
-    ],
-)
-def test_who_begins_a_run_is_told_to_whom_the_text_goes(
-    private: bool, shared: bool, says: str
-) -> None:
-    data = DocumentsSpec(kind="documents", pattern="/letters", sha256="0" * 64)
-    run = dataclasses.replace(tiny_run(), data=data)
-    assert says in next(first_lines(run, private=private, shared=shared))
+def test_the_end_of_a_run_on_conversations_has_the_score_and_suggests_chat() -> None:
+    answers = Answers(30, Score(12, 11, 40), None)
+    lines = end_lines(Progress(steps=30, answers=answers), "faq", 1.0, None, suffix="", chats=True)
+    assert "answers: 11 of 12 taught rows right (a sample of 40); `murmura eval` asks" in lines
+    assert "then murmura chat faq\n" in lines
+    plain = end_lines(Progress(steps=30), "faq", 1.0, None)
+    assert "murmura generate" in plain
+    assert "answers" not in plain
+
+
+def test_only_a_run_on_conversations_has_a_chat_format() -> None:
+    turns = TurnsSpec(answer="A:", end=".")
+    data = ChatsSpec(kind="chats", pattern="faq.csv", sha256="0" * 64, turns=turns)
+    assert has_chat_format(SimpleNamespace(data=data))
+    assert not has_chat_format(tiny_run())
+
+
+def test_the_terminal_does_not_call_a_training_node_serving(caplog) -> None:
+    async def main() -> None:
+        life = NodeLife(isolated_after_s=30.0, first=True, drain_s=1.0)
+        life.started()
+        life.joined("first")
+        life.has_state("collective", "has loaded the model")
+
+    with caplog.at_level("INFO"):
+        trio.run(main)
+    assert caplog.messages[-1] == "state: serving (collective: has loaded the model)"
+    assert TerminalFormatter().format(caplog.records[-1]) == "state: active"
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.host.config import Effective, load
 from murmura.node.host.identity import Identity
 from murmura.node.run.file import options_of, read_run_file
+from murmura.node.run.last_flags import keep_flags, restored_flags
 from murmura.node.run.last_run import keep_last_run, with_last_run
 from murmura.node.run.membership import Membership, resolve
 from tests.fakes.signer import SeededSigner
@@ -33,6 +34,7 @@ def start(folder: Path, **flags: Any) -> tuple[Effective, Membership]:
     me = Identity.load_or_create(effective.paths.identity).peer_id
     membership = resolve(effective.config, effective.paths, me)
     keep_last_run(effective.config, effective.paths, membership.run_id)
+    keep_flags(effective, membership.run_id)
     return effective, membership
 
 
@@ -141,3 +143,36 @@ def test_a_founder_finds_a_relative_text_from_any_directory(tmp_path, monkeypatc
         assert options_of(start(tmp_path)[0].config).data == str(tmp_path / "letters.txt")
     start(tmp_path, data="/moved")
     assert start(tmp_path)[0].config.data == "/moved"
+
+
+def test_a_resumed_node_keeps_its_flags_but_not_the_consent_to_share(tmp_path):
+    kept = {"http_listen": "4002", "relay": False, "schedule_hours": ["22:00-07:00"]}
+    start(tmp_path, run=run_file(tmp_path), share_text=True, new_swarm=True, **kept)
+    for _ in range(2):
+        effective = start(tmp_path)[0]
+        assert effective.config.http_listen == "4002"
+        assert not effective.config.share_text
+        assert not effective.config.new_swarm
+        assert restored_flags(effective) == (
+            "--no-relay --schedule-hours 22:00-07:00 --http-listen 4002"
+        )
+
+
+def test_current_settings_replace_the_flags_of_the_last_start(tmp_path):
+    path = run_file(tmp_path)
+    start(tmp_path, run=path, http_listen="4002", threads=3)
+    environ = {"HOME": str(tmp_path), "MURMURA_THREADS": "1"}
+    resumed = with_last_run(load({"state_dir": str(tmp_path / "state")}, environ=environ))
+    assert (resumed.config.threads, resumed.config.http_listen) == (1, "4002")
+    start(tmp_path, http_listen="")
+    config = start(tmp_path)[0].config
+    assert (config.threads, config.http_listen) == (3, "")
+    start(tmp_path, run=path)  # naming the run starts from the given flags alone
+    assert start(tmp_path)[0].config.threads is None
+
+
+@pytest.mark.parametrize("content", [b"\xff", b"[]", b'{"threads": 0}', b'{"share_text": true}'])
+def test_damaged_flags_are_ignored(tmp_path, content):
+    membership = start(tmp_path, run=run_file(tmp_path))[1]
+    (membership.folder / "flags.json").write_bytes(content)
+    assert restored_flags(start(tmp_path)[0]) == ""

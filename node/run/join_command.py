@@ -1,0 +1,90 @@
+"""The command with which others join this node's run, and what they need besides the invite."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from murmura.node.host.config import NodeConfig
+from murmura.node.run.file_places import TEXT, who_gets
+from murmura.node.run.membership import Membership
+from murmura.protocols.run import DocumentsSpec, ExamplesSpec, RunSpec
+from murmura.protocols.shown import shown
+from murmura.swarm.data.places import is_within
+
+_HUB_DOWNLOAD: Final = re.compile(r".*/datasets--([\w.-]+?)--([\w.-]+)/snapshots/[0-9a-f]+")
+_OWN_DATA: Final = "YOUR_DATA"
+
+
+@dataclass(frozen=True, slots=True)
+class JoinCommand:
+    data: str = ""
+    """The shell word for the data that a joining peer must have; empty if it needs none."""
+    note: str = ""
+    """Where that peer's data comes from."""
+
+    def text(self, invite: str = "INVITE") -> str:
+        """Scripts take the invite from the last word."""
+        return " ".join(filter(None, ("murmura run", self.data, "--join", invite)))
+
+
+def join_command(membership: Membership, config: NodeConfig, place: str) -> JoinCommand:
+    """
+    Args:
+      place: where this node's operator keeps the run's data.
+    """
+    run, private = membership.spec, membership.run_key is not None
+    if run is None or not _names_data(run):
+        return JoinCommand()
+    if run.has_own_data:
+        return JoinCommand(
+            _OWN_DATA,
+            f"your data stays on this machine: each member replaces {_OWN_DATA} with the path of its own",
+        )
+    can_share = isinstance(run.data, DocumentsSpec)
+    if can_share and _is_served(membership, config):
+        return JoinCommand(note=who_gets(private=private))
+    word = _shell_word(place, has_subset=bool(getattr(run.data, "subset", ""))) or "PATH"
+    note = f"this node does not share the run's data: each member needs a copy, and replaces {word} with its path"
+    if can_share and config.train:
+        note += (
+            "; to let anyone who joins download it instead, restart with `murmura run --share-text`"
+        )
+    return JoinCommand(word, note)
+
+
+def _names_data(run: RunSpec) -> bool:
+    """Every node has the standard library, but the pattern of `examples` is never sent."""
+    pattern = getattr(run.data, "pattern", None)
+    if pattern is None:
+        return False
+    return run.has_own_data or isinstance(run.data, ExamplesSpec) or not is_within(pattern, ())
+
+
+def _is_served(membership: Membership, config: NodeConfig) -> bool:
+    """Tell whether members can download the text; see `node.assembly.run_files`."""
+    if membership.run_key is not None:
+        return config.train or not config.run  # a founder that does not train serves no text
+    was_downloaded = not config.data and (membership.folder / TEXT).exists()
+    return config.train and (config.share_text or was_downloaded)
+
+
+def _shell_word(place: str, *, has_subset: bool) -> str:
+    """Return a form that works here, and on machines with a copy under the same name."""
+    if not place:
+        return ""
+    if not has_subset and (hub := _HUB_DOWNLOAD.fullmatch(place)):
+        return "/".join(hub.groups())
+    path = Path(shown(place)).expanduser()
+    with suppress(OSError, ValueError):
+        path = path.relative_to(Path.cwd()) if path != Path.cwd() else path
+    with suppress(RuntimeError, ValueError):
+        return f"~/{shlex.quote(str(path.relative_to(Path.home())))}"
+    # Without `./`, a missing `owner/name` would be looked up on the Hub.
+    is_ambiguous = len(path.parts) == 2 or str(path).startswith("-")
+    is_relative = not (path.is_absolute() or place.startswith("{stdlib}"))
+    return shlex.quote(f"./{path}" if is_ambiguous and is_relative else str(path))
