@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
+from murmura.node.history.sampling import run_rate
 from murmura.node.history.timeline import Record
 from murmura.node.http.history import History, Point
 from murmura.swarm.mode import Progress
@@ -30,13 +31,21 @@ class Pace:
         self._point: Point | None = None
         self.earlier_s = 0.0
         """The running time before this start."""
+        self.batch = 0
+        """The run's global batch, once it is known."""
 
     def restore(self, records: Iterable[Record]) -> None:
         """Replace the curves with stored records."""
         self.history, self._point = History(POINT_EVERY_S), None
         for r in records:
             self._point = Point(
-                r.at_s, r.step, r.loss, r.held_out_loss, r.samples_per_second, r.peers or 0
+                r.at_s,
+                r.step,
+                r.loss,
+                r.held_out_loss,
+                r.samples_per_second,
+                r.peers or 0,
+                r.run_samples_per_second,
             )
             self.history.add(self._point)
 
@@ -59,6 +68,7 @@ class Pace:
             held_out_loss=progress.held_out_loss,
             samples_per_second=progress.samples_per_second,
             peers=progress.peers,
+            run_samples_per_second=run_rate(progress, self.batch),
         )
         self.history.add(self._point)
 

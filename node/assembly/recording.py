@@ -34,6 +34,7 @@ class Recording:
         task_status.started()
         node = self._node
         await node.run_known.wait()
+        node.pace.batch = node.run.training.batch
         node.timeline = await trio.to_thread.run_sync(self._file.read)
         node.pace.restore(node.timeline.train)
         if node.timeline.train:
@@ -64,6 +65,7 @@ class Recording:
             progress=node.progress(),
             time=node.clock.unix_s(),
             at_s=node.pace.earlier_s + trio.current_time() - node.started_s,
+            batch=node.run.training.batch,
             validations=node.checkpoints.best.history.entries,
             amendments=amendments.get("applied", ()),
             phase=node.run.origin.number,

@@ -9,9 +9,13 @@ from typing import Any, Final
 
 import click
 
+from murmura.node.cli.activity import activity
 from murmura.node.cli.contributions import contributions_text
 from murmura.node.modes import MODES
+from murmura.protocols.answers import Answers, answers_text
+from murmura.protocols.life import LifeState
 from murmura.protocols.reach import NO_WAY_IN
+from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import duration, shown_all
 from murmura.swarm.hosting.progress import TaskProgress
 
@@ -36,20 +40,20 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
     Args:
       everything: what only those need who look for a fault: ids, services, resources, addresses.
     """
-    # An error's hint is on a line of its own.
-    problems = [" ".join(reason.split()) for reason in report["unhealthy_reasons"]]
-    report = shown_all({**report, "unhealthy_reasons": problems})
-    node, life, run, network = report["node"], report["life"], report["run"], report["network"]
+    report = shown_all({**report, "unhealthy_reasons": problems_of(report)})
+    node, run, network = report["node"], report["run"], report["network"]
     section = section_of(report)
     yield f"training   {_training(report, section)}"
     if computing := report.get("computing"):
         yield f"computing  {TaskProgress(*(computing[f.name] for f in fields(TaskProgress)))}"
     if (good := _loss(section)) is not None:
         yield f"loss       {good}"
+    if answers := _answers(section):
+        yield f"answers    {answers}; `murmura eval` asks all rows"
     if speed := _speed(section):
         yield f"speed      {speed}"
-    if (sample := section.get("sample")) is not None:
-        yield f"sample     {sample['prompt']} | {sample['text']} (step {sample['step']:,})"
+    for label, sample in samples_of(section):
+        yield f"sample     {label}{sample['prompt']} | {sample['text']} (step {sample['step']:,})"
     for line in section.get("own_data", ()):
         yield f"data       {line}"
     for warning in section.get("warnings", ()):
@@ -75,7 +79,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         digits = 2 if min(sent, received) < 10 else 0
         yield f"traffic    {sent:,.{digits}f} MB sent and {received:,.{digits}f} MB received since startup"
     yield f"run        {run['name'] or '(not fetched yet)'} {run['run_id'][:8]} {run['mode'] or ''}".rstrip()
-    yield f"state      {_state(report)} for {duration(life['since_seconds'])}: {life['reason']}"
+    state, detail = state_of(report)
+    yield f"state      {_coloured(state, healthy=report['healthy'])}{detail}"
     for reason in report["unhealthy_reasons"]:
         yield f"problem    {reason}"
     for name, service in report["services"].items():
@@ -104,6 +109,34 @@ def section_of(report: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return what the run's mode says of itself; empty before it has begun."""
     found: Mapping[str, Any] = report["services"].get(report["run"]["mode"], {})
     return found
+
+
+def problems_of(report: Mapping[str, Any]) -> list[str]:
+    """Return each problem as one line, without pointers to JSON keys."""
+    lines = (" ".join(reason.split()) for reason in report["unhealthy_reasons"])
+    return [line.removesuffix("; see services.joining.dialled") for line in lines]
+
+
+def samples_of(section: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]]:
+    """Return the generated samples, each with a prefix that tells them apart."""
+    sample, taught = section.get("sample"), section.get("taught_sample")
+    found = [("held out: " if taught else "", sample), ("taught: ", taught)]
+    return [(label, item) for label, item in found if item]
+
+
+def state_of(report: Mapping[str, Any]) -> tuple[str, str]:
+    """Return what the node does, and the text that follows that word."""
+    life = report["life"]
+    state = activity(life["state"], section_of(report), healthy=report["healthy"])
+    since = duration(life["since_seconds"])
+    if life["state"] != LifeState.SERVING:
+        return state, f" for {since}: {_reason(report)}"
+    return state, f"; active for {since}"
+
+
+def _reason(report: Mapping[str, Any]) -> str:
+    reason: str = report["life"]["reason"]
+    return reason.removeprefix(f"{report['run']['mode']}: ")
 
 
 def who_is_here(report: Mapping[str, Any]) -> Iterator[str]:
@@ -136,9 +169,8 @@ def _reachable(network: Mapping[str, Any]) -> str | None:
     return "no; `murmura doctor` suggests a fix" if way == "no" else way
 
 
-def _state(report: Mapping[str, Any]) -> str:
-    state: str = report["life"]["state"]
-    colour = "green" if report["healthy"] else "yellow"
+def _coloured(state: str, *, healthy: bool) -> str:
+    colour = "green" if healthy else "yellow"
     return click.style(state, fg=colour, bold=True) if sys.stdout.isatty() else state
 
 
@@ -153,7 +185,7 @@ def _training(report: Mapping[str, Any], section: Mapping[str, Any]) -> str:
     elif section.get("waiting_for"):
         how = f"waiting for {section['waiting_for']}"
     elif not section.get("up") or step is None:
-        return f"no: {report['life']['reason']}"
+        return f"no: {_reason(report)}"
     elif steps is not None and step >= steps:
         how = "finishing"
     else:
@@ -171,6 +203,13 @@ def _speed(section: Mapping[str, Any]) -> str | None:
             f" {section['local_steps']:,}-step rounds of {section['round_seconds']:.1f} s"
         )
     return "; ".join(found) or None
+
+
+def _answers(section: Mapping[str, Any]) -> str:
+    try:
+        return answers_text(Answers.from_plain(section.get("answers") or {}))
+    except SchemaError:  # absent, or from a later daemon
+        return ""
 
 
 def _loss(section: Mapping[str, Any]) -> str | None:

@@ -22,15 +22,18 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from murmura.node.cli.render import section_of, status_lines
+from murmura.node.cli.render import problems_of, samples_of, section_of, state_of, status_lines
 from murmura.node.errors import NodeError
-from murmura.protocols.shown import duration, shown_all
+from murmura.protocols.shown import counted, duration, shown_all
 
 TURN_S: Final = 1.0
 SEEN_MAX: Final = 600
 """Turns that the curves go back."""
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 _ROWS_MAX: Final = 12
+_RUN_RATE: Final = "run_samples_per_second"
+_SHARED_LINES: Final = ("answers ", "accepted ", "amendment ")
+"""Lines of the plain status that are shown as they are."""
 
 Ask = Callable[[], dict[str, Any]]
 Draw = Callable[[Mapping[str, Any], Mapping[str, Any]], RenderableType]
@@ -46,12 +49,16 @@ class Watched:
         self._gone_s = 0.0
         self._loss: deque[float] = deque(maxlen=SEEN_MAX)
         self._rate: deque[float] = deque(maxlen=SEEN_MAX)
+        self._rate_name = ""
 
     def saw(self, report: dict[str, Any]) -> None:
         """Take an answer."""
         self.report, self.gone = shown_all(report), ""
         section, history = self._section(), report.get("history")
-        for key, seen in (("loss", self._loss), ("samples_per_second", self._rate)):
+        has_run_rate = history is not None and any(history.get(_RUN_RATE, ()))
+        rate = _RUN_RATE if has_run_rate else "samples_per_second"
+        self._rate_name = "whole run samples/s" if has_run_rate else "samples per second"
+        for key, seen in (("loss", self._loss), (rate, self._rate)):
             if history is None:
                 values = [section.get(key)]
             else:  # the daemon's history covers the whole run, so it replaces ours
@@ -74,25 +81,25 @@ class Watched:
             return Group(*parts, Text("waiting for the node; Ctrl-C ends this"))
         report, section = self.report, self._section()
         parts.append(_headline(report))
-        parts += [Text(f"! {reason}", style="yellow") for reason in report["unhealthy_reasons"]]
+        parts += [Text(f"! {reason}", style="yellow") for reason in problems_of(report)]
         parts += [Text(f"! {warning}", style="yellow") for warning in section.get("warnings", ())]
         parts.append(_figures(report, section))
-        curve_width = max(10, width - 34)
+        curve_width = max(10, width - 35)
         parts += [
             _curve("loss", self._loss, curve_width),
-            _curve("samples per second", self._rate, curve_width),
+            _curve(self._rate_name, self._rate, curve_width),
         ]
-        if (sample := section.get("sample")) is not None:
+        for label, sample in samples_of(section):
             parts.append(
                 Text.assemble(
-                    ("sample ", "dim"),
+                    (f"sample {label}", "dim"),
                     (f"{sample['prompt']} ", "dim"),
                     sample["text"],
                     (f" (step {sample['step']:,})", "dim"),
                 )
             )
         lines = list(status_lines(report, everything=True))
-        parts += [Text(line) for line in lines if line.startswith(("accepted ", "amendment "))]
+        parts += [Text(line) for line in lines if line.startswith(_SHARED_LINES)]
         draw = _MAPS.get(report["run"]["mode"], _no_map)
         parts.append(Panel(draw(report, section), title="swarm", box=box.ROUNDED))
         # The first lines of the plain status are the headline above.
@@ -140,13 +147,14 @@ def sparkline(values: Sequence[float], width: int) -> str:
 
 
 def _headline(report: Mapping[str, Any]) -> Text:
-    run, life = report["run"], report["life"]
+    run, (state, detail) = report["run"], state_of(report)
+    finished = section_of(report).get("finished")
     return Text.assemble(
         (run["name"] or "(not fetched yet)", "bold"),
         f"  {run['mode'] or ''} {run['run_id'][:8]}  ",
-        ("finished  " if section_of(report).get("finished") else "", "bold green"),
-        (life["state"], "green" if report["healthy"] else "yellow"),
-        f" for {duration(life['since_seconds'])}: {life['reason']}",
+        ("finished  " if finished and state != "finished" else "", "bold green"),
+        (state, "green" if report["healthy"] else "yellow"),
+        detail,
     )
 
 
@@ -203,7 +211,7 @@ def _figure(value: Any) -> str:
 def _curve(name: str, values: Sequence[float], width: int) -> Text:
     newest = _figure(float(values[-1])) if values else ""
     return Text.assemble(
-        (f"{name:<19}", "dim"), (sparkline(values, width), "cyan"), f" {newest}", no_wrap=True
+        (f"{name:<20}", "dim"), (sparkline(values, width), "cyan"), f" {newest}", no_wrap=True
     )
 
 
@@ -246,17 +254,25 @@ def _experts(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderabl
     return Group(Text(head), *[Text(line, no_wrap=True) for line in lines])
 
 
-def _fragments(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
-    table = Table(box=box.SIMPLE, expand=True)
-    for name in ("fragment", "parameters", "averaged after step", "steps since", "round"):
-        table.add_column(name, justify="left" if name == "fragment" else "right")
-    for index, row in enumerate(section.get("fragments", ())[:_ROWS_MAX]):
-        keys = ("numbers", "averaged_at_step", "steps_not_averaged", "round")
-        table.add_row(f"outer/{index}", *(_figure(row.get(key)) for key in keys))
-    if not table.row_count:
-        return Text("no outer parameters yet")
+def _averaging(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
+    rows = section.get("fragments", ())
+    if not rows:
+        return Text("training has not started yet")
+    names = [
+        f"part {n + 1} of the model" if len(rows) > 1 else "the model" for n in range(len(rows))
+    ]
+    lines = [Text(f"{name} {_averaged(row)}") for name, row in zip(names, rows, strict=True)]
     members = [_peer(row["peer_id"], report) for row in section.get("members", ())[:_ROWS_MAX]]
-    return Group(table, Columns([Text("with", "dim"), *members], padding=(0, 2)))
+    company = Columns([Text("with", "dim"), *members], padding=(0, 2))
+    return Group(*lines[:_ROWS_MAX], company if members else Text("no other members", "dim"))
+
+
+def _averaged(row: Mapping[str, Any]) -> str:
+    step, since = row["averaged_at_step"], row["steps_not_averaged"]
+    facts = [f"was last averaged at step {step:,}" if step else "has not been averaged yet"]
+    facts += [f"{counted(since, 'local step')} since"] if since and step else []
+    facts += [] if row["round"] == "none" else ["averaging now"]
+    return "; ".join(facts)
 
 
 def _no_map(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
@@ -267,7 +283,7 @@ def _no_map(report: Mapping[str, Any], section: Mapping[str, Any]) -> Renderable
 _MAPS: Final[dict[str | None, Draw]] = {
     "pipeline": _stages,
     "gossip": _neighbours,
-    "collective": _fragments,
+    "collective": _averaging,
     "moe": _experts,
 }
 

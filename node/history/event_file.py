@@ -12,7 +12,12 @@ from murmura.node.history.timeline import Record
 from murmura.node.host.clock import unix_s
 
 _SCALARS: Final = {
-    "train": {"loss": "loss/train", "samples_per_second": "samples_per_second", "peers": "peers"},
+    "train": {
+        "loss": "loss/train",
+        "samples_per_second": "samples_per_second",
+        "run_samples_per_second": "run_samples_per_second",
+        "peers": "peers",
+    },
     "validation": {"loss": "loss/validation"},
     "amendment": {"amendment": "amendment"},
 }

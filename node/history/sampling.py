@@ -19,6 +19,8 @@ class Observation:
     progress: Progress
     time: float
     at_s: float
+    batch: int = 0
+    """The run's global batch."""
     validations: Sequence[Validation] = ()
     """Empty in a mode that keeps no history of them."""
     amendments: Sequence[Mapping[str, Any]] = ()
@@ -83,8 +85,14 @@ def _training(timeline: Timeline, seen: Observation, step: int) -> Iterator[Reco
             loss=_finite(progress.loss),
             held_out_loss=_finite(progress.held_out_loss),
             samples_per_second=_finite(progress.samples_per_second),
+            run_samples_per_second=run_rate(progress, seen.batch),
             peers=progress.peers,
         )
+
+
+def run_rate(progress: Progress, batch: int) -> float | None:
+    """Return the samples per second of all members together, if the mode measures the run's speed."""
+    return _finite((progress.steps_per_second or 0.0) * batch) or None
 
 
 def _finite(value: float | None) -> float | None:

@@ -24,6 +24,7 @@ class Record:
     loss: float | None = None
     held_out_loss: float | None = None
     samples_per_second: float | None = None
+    run_samples_per_second: float | None = None
     peers: Natural | None = None
     summary: str | None = None
 

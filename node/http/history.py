@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any, Final
 
 POINTS_MAX: Final = 512
@@ -20,6 +20,8 @@ class Point:
     held_out_loss: float | None
     samples_per_second: float | None
     peers: int
+    run_samples_per_second: float | None = None
+    """Of all members together, in a mode that measures it."""
 
 
 class History:
@@ -47,7 +49,7 @@ class History:
 
     def columns(self) -> dict[str, list[Any]]:
         """Return the points as one list for each quantity: half the size of a list of tables."""
-        names = ("at_s", "step", "loss", "held_out_loss", "samples_per_second", "peers")
+        names = [item.name for item in fields(Point)]
         return {name: [_short(getattr(point, name)) for point in self._points] for name in names}
 
 

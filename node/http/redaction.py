@@ -13,7 +13,7 @@ _PUBLIC_TEXT: Final = frozenset(
     }
 )
 """Any other text may contain a path, a row or an error about one, also under keys added later."""
-_OMITTED: Final = ("sample", "own_data")
+_OMITTED: Final = ("sample", "taught_sample", "own_data")
 
 
 def redacted(value: Any) -> Any:

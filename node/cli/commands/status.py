@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
+from murmura.node.cli.activity import remote_activity
 from murmura.node.cli.contributions import contributions_text
 from murmura.node.cli.options import connect, json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
@@ -53,8 +54,8 @@ def command(
 ) -> int:
     """Show a node's training progress and health.
 
-    Shows the loss, a generated sample, the members and their contributions, the latest amendment and
-    any problems. --all adds services, resources and addresses. --watch reconnects if the node restarts.
+    Shows the loss, the final score on conversations, generated samples, the members and their
+    contributions, the latest amendment and any problems. --all adds services, resources and addresses. --watch reconnects if the node restarts.
 
     Exits with code 0 if the node is healthy, 3 if it is not running and 4 if it is unhealthy.
     """
@@ -104,6 +105,8 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
         print_json(report)
         return exit_codes.OK
     report["contributions"] = contributions_text(report.get("contributions", {})) or None
+    if report.get("state"):
+        report["state"] = remote_activity(report)
     facts = {k: v for k, v in report.items() if v is not None and k != "schema_version"}
     if not facts:
         click.echo("the node is up; its run is private, so pass --join INVITE for details")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from murmura.node import exit_codes
+from murmura.node.cli.activity import remote_activity
 from murmura.node.cli.options import json_option, print_json
 from murmura.node.light.ask import Asker
 from murmura.protocols.invite import dial_problem
@@ -167,7 +168,7 @@ def _cells(row: Row, speeds: dict[str, float]) -> tuple[str, ...]:
     speed = speeds.get(row["address"])
     values = (
         status.get("name") or name,
-        status["state"],
+        remote_activity(status),
         None if status["state_seconds"] is None else duration(status["state_seconds"]),
         status["run_name"],
         status["mode"],

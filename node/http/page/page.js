@@ -110,12 +110,16 @@ function chart(box, series, { label, steps, marks = [], logarithmic = false }) {
 
 const markText = (mark) => `step ${figure(mark.step)}: ${mark.text}`;
 
-function showCurves(curves, steps) {
+function showCurves(curves, steps, mode) {
   const column = (key) => curves.step.map((step, index) => [step, curves[key][index]]).filter((point) => !point.includes(null));
   const { marks = [], validation = column("held_out_loss") } = curves;
   const losses = [{ points: column("loss"), name: "first" }, { points: validation, name: "second" }];
   chart(byId("loss"), losses, { label: "Training and validation loss by step", steps, marks, logarithmic: true });
-  chart(byId("rate"), [{ points: column("samples_per_second"), name: "first" }], { label: "Samples per second by step", steps });
+  const own = column("samples_per_second"), all = curves.run_samples_per_second ? column("run_samples_per_second") : [];
+  const rates = all.length ? [{ points: own, name: "second" }, { points: all, name: "first" }] : [{ points: own, name: "first" }];
+  byId("rate-legend").hidden = !all.length;
+  byId("rate-title").textContent = all.length || mode === "pipeline" ? "Samples per second" : "Samples per second on this node";
+  chart(byId("rate"), rates, { label: "Samples per second by step", steps });
   const listed = marks.filter((mark, index) => mark.kind === "best" || index >= marks.length - MARKS_LISTED);
   byId("marks").replaceChildren(
     ...listed.map((mark) => make("li", {}, make("span", { class: `mark ${mark.kind}` }, SYMBOLS[mark.kind]), ` ${markText(mark)}`)),
@@ -125,14 +129,15 @@ function showCurves(curves, steps) {
 // --- contributions ---
 
 function showContributions({ unit = "tokens", contributors = [] } = {}, own) {
-  const total = contributors.reduce((sum, row) => sum + row.accepted, 0);
+  const work = (row) => row.accepted + row.unconfirmed;
+  const total = contributors.reduce((sum, row) => sum + work(row), 0);
   byId("contributions-note").textContent = contributors.length
-    ? `Accepted ${unit} were recorded by other members. Unconfirmed ${unit}, such as those trained alone, are self-reported.`
+    ? `Accepted ${unit} were recorded by other members. Unconfirmed ${unit}, such as those trained alone, are self-reported. The share counts both.`
     : "No work has been accepted yet.";
   byId("contributions").hidden = !contributors.length;
   byId("contributors").replaceChildren(...contributors.map((row) => {
-    const share = total ? `${Math.round((100 * row.accepted) / total)}%` : "–";
-    const cells = [peerChip(row.peer_id, own), figure(row.accepted), share, figure(row.unconfirmed || null)];
+    const share = total ? `${Math.round((100 * work(row)) / total)}%` : "–";
+    const cells = [peerChip(row.peer_id, own), figure(row.accepted), figure(row.unconfirmed || null), share];
     return make("tr", {}, ...cells.map((cell) => make("td", {}, cell)));
   }));
 }
@@ -200,9 +205,11 @@ function expertsMap(section, own) {
 function fragmentsMap(section, own) {
   const box = make("div", { class: "stages" });
   (section.fragments || []).forEach((fragment, index) => {
-    const facts = [`averaged after step ${figure(fragment.averaged_at_step)}`, `${figure(fragment.steps_not_averaged)} local steps since`];
-    if (fragment.round !== "none") facts.push(fragment.round);
-    box.append(make("div", { class: "stage" }, make("h3", {}, section.fragments.length > 1 ? `fragment ${index + 1}` : "whole model"), ...facts.map((fact) => make("p", {}, fact))));
+    const { averaged_at_step: step, steps_not_averaged: since } = fragment;
+    const facts = [step ? `last averaged at step ${figure(step)}` : "not averaged yet"];
+    if (step && since) facts.push(`${figure(since)} local ${since === 1 ? "step" : "steps"} since`);
+    if (fragment.round !== "none") facts.push("averaging now");
+    box.append(make("div", { class: "stage" }, make("h3", {}, section.fragments.length > 1 ? `part ${index + 1} of the model` : "whole model"), ...facts.map((fact) => make("p", {}, fact))));
   });
   const members = make("p", {});
   members.replaceChildren(...(section.members || []).map((member) => peerChip(member.peer_id, own)));
@@ -233,7 +240,7 @@ function showFigures(status, section) {
   const { step, steps } = section;
   const rows = [
     ["step", steps ? `${figure(step)} of ${figure(steps)}` : figure(step)], ["training loss", figure(section.loss)],
-    ["validation loss", figure(section.held_out_loss)], ["samples per second", figure(section.samples_per_second)],
+    ["validation loss", figure(section.held_out_loss)], ["samples per second", figure(section.run_samples_per_second ?? section.samples_per_second)],
     ["members", figure(section.peers)],
   ];
   if (!section.finished) rows.push(["time left", status.run.seconds_left == null ? "–" : duration(status.run.seconds_left)]);
@@ -251,12 +258,32 @@ function showFigures(status, section) {
   byId("figures").replaceChildren(...known.map(([name, value]) => make("div", { class: "figure" }, make("b", {}, value), make("span", {}, name))));
 }
 
-function showSample(sample) {
-  byId("writing").hidden = !sample;
-  if (!sample) return;
-  byId("writing-title").textContent = `Sample at step ${figure(sample.step)}`;
-  byId("prompt").textContent = sample.prompt;
-  byId("written").textContent = sample.text;
+function showAnswers(answers) {
+  byId("answers").hidden = !answers;
+  if (!answers) return;
+  const score = ({ asked, right, rows }) => `${figure(right)} of ${figure(asked)} right${asked < rows ? ` (a sample of ${figure(rows)})` : ""}`;
+  list(byId("scores"), [["taught rows", answers.taught && score(answers.taught)], ["held-out rows", answers.held_out && score(answers.held_out)]]);
+}
+
+function showSamples({ sample, taught_sample: taught }) {
+  byId("writing").hidden = !(sample || taught);
+  if (!(sample || taught)) return;
+  byId("writing-title").textContent = `${sample && taught ? "Samples" : "Sample"} at step ${figure((sample || taught).step)}`;
+  byId("sample").hidden = !sample;
+  byId("sample-label").hidden = byId("taught").hidden = !taught;
+  for (const [prefix, item] of [["", sample], ["taught-", taught]]) {
+    byId(`${prefix}prompt`).textContent = item?.prompt ?? "";
+    byId(`${prefix}written`).textContent = item?.text ?? "";
+  }
+}
+
+// The state `serving` covers training, helping and more. The rules are those of node/cli/activity.py.
+function activity(state, section, healthy) {
+  if (state !== "serving") return state;
+  if (section.role === "helps") return "helping";
+  if (section.role === "standby") return "on standby";
+  const stalled = section.waiting_for && !(healthy && section.step);
+  return section.in_run && !stalled ? "training" : "waiting";
 }
 
 function showStatus(status) {
@@ -266,17 +293,19 @@ function showStatus(status) {
   const credited = Object.fromEntries((contributions?.contributors ?? []).map((row) => [row.peer_id, row.name]));
   names = { ...credited, ...status.network.names, ...(node.name && { [node.peer_id]: node.name }) };
   byId("run").textContent = run.name || "not fetched yet";
-  document.title = `${run.name || "Murmura"} · ${section.finished ? "finished" : life.state}`;
+  const state = section.finished ? "finished" : activity(life.state, section, status.healthy);
+  document.title = `${run.name || "Murmura"} · ${state}`;
   byId("mode").textContent = [run.mode, run.run_id.slice(0, 8), run.private ? "private" : ""].filter(Boolean).join(" · ");
   const badge = byId("state");
-  badge.textContent = section.finished ? "finished" : `${life.state} for ${duration(life.since_seconds)}`;
+  badge.textContent = state === life.state ? `${state} for ${duration(life.since_seconds)}` : state;
   badge.className = status.healthy ? "badge good" : "badge bad";
-  showMessages("problems", status.unhealthy_reasons);
+  showMessages("problems", status.unhealthy_reasons.map((reason) => reason.replace("; see services.joining.dialled", "")));
   showMessages("warnings", [...(section.warnings ?? []), history?.problem, contributions?.problem].filter(Boolean));
   byId("finished").hidden = !section.finished;
   showContributions(contributions, node.peer_id);
   showFigures(status, section);
-  showSample(section.sample);
+  showAnswers(section.answers);
+  showSamples(section);
   const [map, note] = MAPS[run.mode] && section.members ? MAPS[run.mode](section, node.peer_id) : ["", "Training has not started yet."];
   byId("map").replaceChildren(map);
   byId("map-note").textContent = note;
@@ -311,7 +340,7 @@ async function turn(count) {
       showStatus(status);
       if (count % CURVES_EVERY === 0) {
         const curves = await ask("/api/history");
-        window.onresize = () => showCurves(curves, status.services[status.run.mode]?.steps);
+        window.onresize = () => showCurves(curves, status.services[status.run.mode]?.steps, status.run.mode);
         window.onresize();
       }
     } catch (error) {

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from murmura.node.assembly.pace import WINDOW_S, Pace
+from murmura.node.history.sampling import Observation, observe
+from murmura.node.history.timeline import Timeline
 from murmura.swarm.mode import Progress
 
 
@@ -43,3 +45,13 @@ def test_a_finished_node_keeps_the_curve_of_its_training() -> None:
     for second in range(0, 10_000, 2):
         pace.take(float(second), Progress(in_run=True, step=min(second, 6), loss=1.0))
     assert pace.history.columns()["step"] == [0, 2, 4, 6]
+
+
+def test_the_rate_of_the_whole_run_is_plotted_and_survives_a_restart() -> None:
+    progress = Progress(in_run=True, step=5, steps=9, samples_per_second=9.0, steps_per_second=2.0)
+    pace, timeline = Pace(), Timeline()
+    pace.batch = 8
+    pace.take(0.0, progress)
+    assert pace.history.columns()["run_samples_per_second"] == [16.0]
+    pace.restore(observe(timeline, Observation(progress=progress, time=0.0, at_s=0.0, batch=8)))
+    assert pace.history.columns()["run_samples_per_second"] == [16.0]

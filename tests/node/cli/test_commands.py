@@ -138,6 +138,18 @@ def test_the_invite_of_a_private_run_comes_with_a_warning_beside_it(
     assert "this machine only" in printed.err or "loopback" in printed.err
 
 
+@pytest.mark.parametrize(("secret", "word"), [(True, "INVITE"), (False, "murmura1abc")])
+def test_an_invite_comes_with_the_command_to_join(
+    daemon: FixedDaemon, capsys: pytest.CaptureFixture[str], secret: bool, word: str
+) -> None:
+    join = {"command": "murmura run letters --join murmura1abc", "note": "each needs a copy"}
+    daemon.answers["invite"] = INVITE | join | {"secret": secret}
+    assert ask(daemon, "invite") == exit_codes.OK
+    printed = capsys.readouterr()
+    assert printed.out == "murmura1abc\n"
+    assert f"To join: murmura run letters --join {word}\nEach needs a copy.\n" in printed.err
+
+
 def test_an_invite_that_leads_into_a_private_network_says_so(
     daemon: FixedDaemon, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -212,7 +224,7 @@ def test_a_strangers_status_is_two_columns(
     monkeypatch.setattr(status, "status_of", lambda address, *, invite: answer)
     assert run(["status", "--peer", f"/ip4/192.0.2.1/tcp/1/p2p/{PEER}"]) == exit_codes.OK
     assert capsys.readouterr().out.splitlines() == [
-        "state               serving",
+        "state               active",
         "clock_skew_seconds  0.0",
     ]
 

@@ -19,7 +19,7 @@ def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong()
         "traffic    1,500 MB sent and 900 MB received since startup",
         "run        try abababab pipeline",
         "state      isolated for 1 min 2 s: no peer for 31 s",
-        "problem    isolated: no peer for 31 s; see services.joining.dialled",
+        "problem    isolated: no peer for 31 s",
         f"           /ip4/198.51.100.9/tcp/4001/p2p/{PEER}: connection refused",
     ]
 
@@ -140,3 +140,43 @@ def test_a_suspended_member_is_named() -> None:
     report["network"]["names"] = {"12D3": "attic"}
     line = "suspect    attic (12D3): its update is far too large; suspended, rounds left: 3"
     assert line in status_lines(report)
+
+
+@pytest.mark.parametrize(
+    ("facts", "healthy", "word"),
+    [
+        ({}, True, "training"),
+        ({"waiting_for": "the other members' updates"}, True, "training"),
+        ({"waiting_for": "stage 2"}, False, "waiting"),
+        ({"waiting_for": "2 more peers before starting", "step": 0}, True, "waiting"),
+        ({"role": "standby"}, True, "on standby"),
+        ({"role": "helps", "in_run": False}, True, "helping"),
+        ({"finished": True}, True, "finished"),
+    ],
+)
+def test_the_state_says_what_a_serving_node_does(facts: dict, healthy: bool, word: str) -> None:
+    report = copy.deepcopy(STATUS) | {"healthy": healthy}
+    report["life"] |= {"state": "serving", "reason": "pipeline: has loaded the model"}
+    report["services"]["pipeline"] |= {"up": True, "in_run": True} | facts
+    assert f"state      {word}; active for 1 min 2 s" in status_lines(report)
+
+
+def test_the_score_and_both_samples_are_shown() -> None:
+    report = copy.deepcopy(STATUS)
+    report["services"]["pipeline"] |= {
+        "answers": {"step": 40, "taught": {"asked": 12, "right": 11, "rows": 40}, "held_out": None},
+        "sample": {"step": 40, "prompt": "Who?", "text": "Ann"},
+        "taught_sample": {"step": 40, "prompt": "When?\x07", "text": "At nine\x1b[2J"},
+    }
+    assert list(status_lines(report))[2:5] == [
+        "answers    11 of 12 taught rows right (a sample of 40); `murmura eval` asks all rows",
+        "sample     held out: Who? | Ann (step 40)",
+        r"sample     taught: When?\x07 | At nine\x1b[2J (step 40)",
+    ]
+
+
+@pytest.mark.parametrize("answers", [None, {"step": 4}, {"step": 4, "later": 1}])
+def test_a_missing_score_has_no_line(answers: dict | None) -> None:
+    report = copy.deepcopy(STATUS)
+    report["services"]["pipeline"] |= {"answers": answers, "taught_sample": None}
+    assert list(status_lines(report)) == list(status_lines(STATUS))

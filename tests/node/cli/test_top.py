@@ -27,7 +27,7 @@ def test_each_node_has_a_line_whether_it_answers_or_not() -> None:
     gone = {"address": BOB, "status": None, "problem": "no response from 192.0.2.2 port 4001"}
     assert table_lines([row(ALICE), gone], {ALICE: 12.0}) == [
         "node      state                                 for        run  mode      role     step  steps/min  peers",
-        "iceAlice  serving                               1 min 5 s  try  pipeline  stage 1  41    12.0       3",
+        "iceAlice  active                                1 min 5 s  try  pipeline  stage 1  41    12.0       3",
         "BobBobBob"[-8:] + "  no response from 192.0.2.2 port 4001",
     ]
 

@@ -64,7 +64,7 @@ SECTIONS: dict[str, dict[str, Any]] = {
 SEEN = {
     "pipeline": ("stage 0", f"{PEER[-8:]} (here)", "nobody"),
     "gossip": ("neighbour", OTHER[-8:]),
-    "collective": ("outer/0", "averaging", OTHER[-8:]),
+    "collective": ("last averaged at step 30; 11 local steps since; averaging now", OTHER[-8:]),
     "moe": ("1 of 2 alive, 1 here", "!"),
 }
 
@@ -199,3 +199,32 @@ def test_a_history_without_a_finite_loss_has_no_curve(loss: float | None, text: 
     screen = drawn(watched_with_history([loss] * 100))
     assert f"validation loss {text}" in screen
     assert re.search(r"(?m)^loss *$", screen)
+
+
+def test_a_training_node_is_described_without_internals() -> None:
+    report = report_of("collective", in_run=True) | {"healthy": True}
+    report["life"] |= {"state": "serving", "reason": "collective: has loaded the model"}
+    watched = Watched()
+    watched.saw(report)
+    screen = drawn(watched)
+    assert "training; active for 1 min 2 s" in screen
+    assert not re.search("serving|fragment|outer|services", screen)
+
+
+def test_the_score_both_samples_and_the_rate_of_the_run_are_drawn() -> None:
+    history = History(every_s=1.0)
+    for step, rate in enumerate((None, 9.0, 17.0)):
+        history.add(Point(float(step), step, 1.0, None, 9.0, 2, run_samples_per_second=rate))
+    report = report_of(
+        "collective",
+        answers={"step": 9, "taught": None, "held_out": {"asked": 4, "right": 0, "rows": 4}},
+        sample={"step": 9, "prompt": "Who?", "text": "Ann"},
+        taught_sample={"step": 9, "prompt": "When?", "text": "[b]nine\x1b"},
+    )
+    watched = Watched()
+    watched.saw(report | {"history": history.columns()})
+    screen = drawn(watched)
+    assert "0 of 4 held-out rows right; `murmura eval` asks all rows" in screen
+    assert "sample held out: Who? Ann" in screen
+    assert r"sample taught: When? [b]nine\x1b" in screen
+    assert "whole run samples/s ▁█ 17" in screen

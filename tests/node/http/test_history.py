@@ -35,4 +35,5 @@ def test_columns_are_short_and_keep_what_is_not_known() -> None:
         "held_out_loss": [None, None],
         "samples_per_second": [None, None],
         "peers": [3, 3],
+        "run_samples_per_second": [None, None],
     }

@@ -265,8 +265,8 @@ def test_a_finished_run_shows_its_history_and_contributors(
     status = status_of("gossip")
     status["services"]["gossip"]["finished"] = True
     rows = [
-        {"peer_id": peer, "name": MARKUP, "accepted": count, "unconfirmed": 7}
-        for peer, count in zip(OTHERS, (3000, 1000, 0), strict=True)
+        {"peer_id": peer, "name": MARKUP, "accepted": count, "unconfirmed": alone}
+        for peer, count, alone in zip(OTHERS, (1600, 1400, 0), (7000, 0, 0), strict=True)
     ]
     status["services"]["contributions"] = {"unit": "tokens", "contributors": rows}
     with served(status) as port:
@@ -279,10 +279,39 @@ def test_a_finished_run_shows_its_history_and_contributors(
         assert float(page.get_attribute("#loss circle.second", "cx")) == best
         assert page.locator("#contributors td").all_inner_texts()[:4] == [
             MARKUP,
-            "3,000",
-            "75%",
-            "7",
+            "1,600",
+            "7,000",
+            "86%",
         ]
         assert page.locator("img").count() == 0
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        assert page.errors == []
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+def test_a_run_on_conversations_shows_its_score_samples_and_whole_rate(
+    opened: Any, monkeypatch: pytest.MonkeyPatch, width: int
+) -> None:
+    monkeypatch.setitem(CURVES, "run_samples_per_second", [None, 20.0, 24.0])
+    status = status_of("gossip") | {"healthy": True}
+    status["life"]["state"] = "serving"
+    status["run"]["seconds_left"] = 3599
+    status["services"]["gossip"] |= {
+        "step": 41_000, "steps": 120_000, "speedup": 1.6, "local_batch": 4, "round_seconds": 2.0,
+        "answers": {"step": 9, "taught": {"asked": 12, "right": 11, "rows": 40}, "held_out": None},
+        "sample": {"step": 9, "prompt": "Who?", "text": "Ann"},
+        "taught_sample": {"step": 9, "prompt": MARKUP, "text": MARKUP},
+    }  # fmt: skip
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/", width)
+        page.wait_for_selector("#rate svg")
+        assert page.inner_text("#state") == "training"
+        assert page.inner_text("#scores") == "taught rows\n11 of 12 right (a sample of 40)"
+        assert page.inner_text("#sample") == "held out: Who? Ann"
+        assert page.inner_text("#taught") == f"taught: {MARKUP} {MARKUP}"
+        assert page.locator("#rate path").count() == 2
+        values = page.locator(".figure b")
+        assert len(set(values.evaluate_all("all => all.map(b => b.offsetHeight)"))) == 1
+        assert values.evaluate_all("all => all.every(b => b.scrollWidth <= b.clientWidth)")
         assert page.evaluate("document.documentElement.scrollWidth") <= width
         assert page.errors == []
