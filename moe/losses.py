@@ -28,6 +28,7 @@ class Losses:
         self._generations: dict[ExpertUID, int] = {}
         """Of the last state that was kept."""
         self._steps: dict[ExpertUID, int] = {}
+        self._unsaved: set[ExpertUID] = set()
         self._first: Abandoned | None = None
         self._first_s = 0.0
         self._lock = trio.Lock()
@@ -41,16 +42,20 @@ class Losses:
         async with self._lock:
             if self._first is None or trio.current_time() > self._first_s + _TOGETHER_S:
                 self._first, self._first_s = Abandoned(part.version, steps), trio.current_time()
-                self._steps = {}
+                self._steps, self._unsaved = {}, set()
             # The directory is named after these two; the checkpoint has the snapshot's own version.
             named = replace(part, version=self._first.step)
-            self._first = await self._keeper.abandon(named, thread, steps=self._first.steps)
+            item = await self._keeper.abandon(named, thread, steps=self._first.steps)
             self._steps[uid] = steps
+            if item.checkpoint is None:
+                self._unsaved.add(uid)
+            else:
+                self._first = item
         log.warning(
             "expert's work abandoned: expert=%s steps=%d checkpoint=%s",
             uid,
             steps,
-            self._first.checkpoint,
+            item.checkpoint,
         )
 
     @property
@@ -58,8 +63,12 @@ class Losses:
         if self._first is None or not self._steps:
             return ()
         where = self._first.checkpoint
+        kept = f"the lost state is in {where}" if where else "no checkpoint could be written"
+        if where and self._unsaved:
+            kept += (
+                f", except for {counted(len(self._unsaved), 'expert')} that could not be written"
+            )
         return (
             f"{counted(len(self._steps), 'expert')} lost up to {max(self._steps.values()):,} steps of"
-            " training, because other hosts continued from older snapshots; "
-            + (f"the lost state is in {where}" if where else "no checkpoint could be written"),
+            f" training, because other hosts continued from older snapshots; {kept}",
         )

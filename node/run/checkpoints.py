@@ -13,7 +13,7 @@ import logging
 import shutil
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -254,7 +254,7 @@ class Checkpoints:
             await trio.to_thread.run_sync(self._delete, gone, limiter=self._writing)
 
     async def abandon(self, part: Part, compute: ComputeThread, *, steps: int) -> Abandoned:
-        """Write a part where it is neither resumed nor expires. The result says whether that worked."""
+        """Write a part where it is neither resumed nor expires. The result says whether that worked. Never raises."""
         item = Abandoned(part.version, steps)
         if self.enabled:
             try:
@@ -263,8 +263,12 @@ class Checkpoints:
                 )
             except OSError as error:
                 self._note_disk_error(error)
-        kept = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
-        self.abandoned = kept if item.checkpoint else [*kept, item]
+            except Exception as error:  # noqa: BLE001 - the boundary: no part's trouble is the mode's
+                self._note_failure(part.name, error)
+        with suppress(OSError):
+            self.abandoned = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
+        if all((known.step, known.steps) != (item.step, item.steps) for known in self.abandoned):
+            self.abandoned = [*self.abandoned, item]
         return item
 
     async def forget_from(self, version: int) -> None:
@@ -354,14 +358,15 @@ class Checkpoints:
         return part.snapshot()
 
     def _write_abandoned(self, part: Part, facts: PartFacts, item: Abandoned) -> Abandoned:
-        """On the compute thread. Raises OSError."""
+        """On the compute thread. Several parts may share the directory: a failure leaves it as it was."""
         from murmura.swarm.state.checkpoint_tensors import write_checkpoint
 
         folder, state = item.folder_in(self._folder.parent), (part.live or part.snapshot)()
+        before = set(folder.rglob("*"))
         try:
             write_checkpoint(folder, self._run, part.name, *state, facts, now_unix_s=unix_s())
-        except OSError:
-            shutil.rmtree(folder, ignore_errors=True)
+        except Exception:
+            _delete_new(folder, before)
             raise
         item = replace(item, checkpoint=folder)
         for old in surplus(self._folder.parent, item):
@@ -464,6 +469,16 @@ class Checkpoints:
 async def _discard(copied: Copied) -> None:
     if not isinstance(copied, Mapping):
         await trio.to_thread.run_sync(copied.discard)
+
+
+def _delete_new(folder: Path, before: Set[Path]) -> None:
+    """Delete what was added below `folder`, and the folder itself if it is empty then."""
+    for path in [*sorted(set(folder.rglob("*")) - before, reverse=True), folder]:
+        with suppress(OSError):
+            if path.is_dir():
+                path.rmdir()
+            else:
+                path.unlink()
 
 
 def _costed(work: Callable[[], Result]) -> tuple[Result, float]:

@@ -20,7 +20,9 @@ from murmura.node.host.config import load
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.protocols.ids import RunID
 from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.hosting.errors import ClosedError
 from murmura.swarm.state import checkpoint_tensors
+from murmura.swarm.state.abandoned import Abandoned, abandoned_checkpoints, scan_abandoned
 from murmura.swarm.state.part import Part
 from tests.patience import PATIENCE_S
 
@@ -266,3 +268,66 @@ def test_parts_that_nothing_has_reached_are_written_last_and_no_loss(tmp_path: P
     checkpoints.require_written()
     checkpoints.leave_with([*parts, part(7)])  # and then something ends it at once
     assert checkpoints.lost.keys() == {"stage/0"}
+
+
+def paths_in(folder: Path) -> set[Path]:
+    return set(folder.rglob("*"))
+
+
+def disk_is_full(*_: Any) -> Any:
+    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+@pytest.mark.parametrize("fails_in", ["_write_safetensors", "to_json"])
+@pytest.mark.parametrize("name", ["stage/0", "stage/1"])
+def test_a_part_that_cannot_be_abandoned_leaves_a_shared_directory_as_it_was(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails_in: str, name: str
+) -> None:
+    async def body(checkpoints: Checkpoints, offered: Offered) -> None:
+        first = await checkpoints.abandon(part(5), COMPUTE, steps=3)
+        before = paths_in(tmp_path)
+        monkeypatch.setattr(checkpoint_tensors, fails_in, disk_is_full)
+        second = dataclasses.replace(part(6), name=name, version=5)
+        assert await checkpoints.abandon(second, COMPUTE, steps=3) == Abandoned(5, 3)
+        assert paths_in(tmp_path) == before
+        assert checkpoints.abandoned == [first]
+        (kept,) = abandoned_checkpoints(tmp_path, RUN)
+        assert await checkpoints.load(kept, None) is not None
+
+    with_checkpoints(tmp_path, body)
+
+
+def without_facts(name: str) -> Part:
+    return dataclasses.replace(part(5), name=name, facts=lambda version: [][version])
+
+
+def interrupted(name: str) -> Part:
+    def snapshot() -> Any:
+        raise ClosedError("the compute thread is closing")
+
+    return Part(name, 5, snapshot, lambda _: None)
+
+
+@pytest.mark.parametrize("make", [broken, unwritable, without_facts, interrupted])
+def test_abandoning_a_faulty_part_is_reported_and_does_not_raise(
+    tmp_path: Path, make: Callable[[str], Part]
+) -> None:
+    async def body(checkpoints: Checkpoints, offered: Offered) -> None:
+        assert await checkpoints.abandon(make("stage/1"), COMPUTE, steps=3) == Abandoned(5, 3)
+        assert checkpoints.problem.startswith("no checkpoint of stage/1 is written: ")
+        assert checkpoints.abandoned == [Abandoned(5, 3)]
+        assert not scan_abandoned(tmp_path)
+
+    with_checkpoints(tmp_path, body)
+
+
+def test_abandoning_does_not_raise_when_the_directory_cannot_be_listed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def body(checkpoints: Checkpoints, offered: Offered) -> None:
+        monkeypatch.setattr("murmura.node.run.checkpoints.scan_abandoned", disk_is_full)
+        item = await checkpoints.abandon(part(5), COMPUTE, steps=3)
+        assert item.checkpoint is not None
+        assert checkpoints.abandoned == [item]
+
+    with_checkpoints(tmp_path, body)
