@@ -250,6 +250,8 @@ class MoeMode:
     def _looked(self) -> None:
         if self._keeper is not None:
             self._keeper.looked()
+            if self._keeper.core.has_unlisted_host:
+                self._presence.look_now()
 
     def _new_keeper(self, resources: Resources, peer: ExpertPeer) -> ExpertPlacing:
         return ExpertPlacing(

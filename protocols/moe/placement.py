@@ -228,6 +228,13 @@ class Placement:
         return self._returning.until_s
 
     @property
+    def has_unlisted_host(self) -> bool:
+        """Whether a node that was down states an expert again, and is not yet known to take part."""
+        unlisted = self.membership.down.keys() - self.membership.capacities.keys()
+        stated = (self._host_records or {}).values()
+        return any(record.peer in unlisted for records in stated for record in records)
+
+    @property
     def sightings(self) -> int:
         """Grows whenever what `seen` returns changes."""
         return sum(memory.changes for memory in self._memory.values())
@@ -260,6 +267,7 @@ class Placement:
                 memory.missing_since_s = now_s
             if own is not None and live and live[0] < HostRecord(own.epoch, self.me):
                 effects += self._give_way(uid)
+                self._returning.superseded(uid, now_s)
         return effects
 
     def _live_host_records(self, uid: ExpertUID) -> Sequence[HostRecord]:
@@ -353,7 +361,10 @@ class Placement:
         """Ask for a snapshot. Its keepers come first in its own order, whoever its host was."""
         self._busy[uid] = why
         up = self._memory[uid].up = frozenset(self.membership.up)
-        return FindSnapshots(uid, tuple(preference(uid, up)[:ASKED_MAX]))
+        asked = preference(uid, up)[:ASKED_MAX]
+        if self._returning.is_pending(uid):
+            asked += [r.peer for r in self._live_host_records(uid)[:1] if r.peer not in asked]
+        return FindSnapshots(uid, tuple(asked))
 
     def _offers_found(self, event: OffersFound) -> Sequence[Effect]:
         uid, memory = event.uid, self._memory[event.uid]
@@ -378,9 +389,11 @@ class Placement:
         """Go on from the newest copy of what we had; from the next one when it could not be had."""
         uid, memory = event.uid, self._memory[event.uid]
         found = self._returning.newest_of_ours(event, memory)
-        if found is None or not self._returning.prevails(
-            found[0], event, self._live_host_records(uid)
-        ):
+        live = self._live_host_records(uid)
+        if found is not None and self._returning.asks_again(event, live):
+            del self._busy[uid]
+            return ()
+        if found is None or not self._returning.prevails(found[0], event, live):
             del self._busy[uid], self._returning.ours[uid]
             return ()
         offer, donors = found
@@ -390,10 +403,11 @@ class Placement:
 
     def _hosted(self, now_s: float, uid: ExpertUID, generation: int) -> Sequence[Effect]:
         how = self._busy.pop(uid, "")
-        self._returning.ours.pop(uid, None)
+        self._returning.hosted(uid, generation, now_s, taken_back=how == "take back")
         memory = self._memory[uid]
         live = self._live_host_records(uid) if self._host_records is not None else ()
         if live and live[0] < HostRecord(generation, self.me):
+            self._returning.superseded(uid, now_s)
             return [Drop(uid, "superseded")]
         self.created += how == "create"
         self.lost += how == "create" and memory.epoch > 0
@@ -524,9 +538,11 @@ class Placement:
     def _handed_over(self, event: HandedOver) -> Sequence[Effect]:
         uid = event.uid
         to = self._taking.pop((uid, event.epoch)).peer
-        if not event.taken:
+        if event.taken:
+            self._returning.handed_over(uid)
+        else:
             self.membership.refused_s[to] = event.now_s
-        elif changes(event.successor) == changes(event.epoch) + 1:
+        if event.taken and changes(event.successor) == changes(event.epoch) + 1:
             # Before the directory says so: we may be gone by then, and come back before it does.
             memory = self._memory[uid]
             memory.seen(event.successor, to)
@@ -550,6 +566,7 @@ class Placement:
             or self.draining
             or uid in self._busy
             or uid in self.own
+            or self._returning.is_pending(uid)
             or offer.host != peer
             or self._live_host_records(uid)[:1] != [HostRecord(offer.epoch, peer)]
             or not self._has_capacity

@@ -3,6 +3,9 @@
 - What it had last, as far as it saw, it takes back at once: from the newest copy of its own state that anybody keeps, unless
   somebody has gone on with it. Who has begun it anew has not.
 - If the versions differ by more than `LEAD_MIN`, the further one stays: the host may have gone on from a stale snapshot.
+  A host that does not answer is asked again.
+- A stale copy may change hands before its host learns of the return, and so get the higher generation. For a minute after an
+  expert was taken back, the versions are therefore compared again whenever it is superseded.
 - Whatever else it has not seen alive it leaves to its host for a minute: all may have been away, and come back in any order.
 - The directory may still name hosts that died with it: a record of a generation that it knew before shows nobody alive.
 """
@@ -33,6 +36,14 @@ def is_outdated(offer: SnapshotOffer | None, epoch: int, version: int) -> bool:
     return offer is None or offer.epoch != epoch or version - offer.version > LEAD_MIN // 2
 
 
+def _host_version(event: OffersFound, live: Sequence[HostRecord]) -> int | None:
+    """Return the version that the rightful host itself has offered."""
+    for keeper, offer in event.offers:
+        if keeper == offer.host and HostRecord(offer.epoch, keeper) in live[:1]:
+            return offer.version
+    return None
+
+
 @dataclass(slots=True)
 class Returning:
     """Of one node; empty where there was no earlier life."""
@@ -43,6 +54,13 @@ class Returning:
     until_s: float = -math.inf
     """So long is the rest left to its hosts."""
     _versions: dict[ExpertUID, int] = field(default_factory=dict)
+    _generations: dict[ExpertUID, set[int]] = field(default_factory=dict)
+    """Those of our own copies: the one on disk, and each in which it was taken back."""
+    _regained: dict[ExpertUID, int] = field(default_factory=dict)
+    """What was taken back, is hosted here, and may be further than other copies; with its generation."""
+    _unanswered: set[ExpertUID] = field(default_factory=set)
+    """Experts whose later host was asked in vain."""
+    _compares_until_s: float = -math.inf
 
     def restore(
         self,
@@ -62,8 +80,30 @@ class Returning:
             memory.epoch = max(memory.hosts, default=0)
             if offer is not None and offer.host == self.me and memory.is_newest(offer):
                 self.ours[uid], self._versions[uid] = offer.epoch, offer.version
+                self._generations[uid] = {offer.epoch}
         if seen or offers:
-            self.until_s = now_s + RETURN_S
+            self.until_s = self._compares_until_s = now_s + RETURN_S
+
+    def hosted(self, uid: ExpertUID, generation: int, now_s: float, *, taken_back: bool) -> None:
+        """An expert runs here now."""
+        self.ours.pop(uid, None)
+        self._unanswered.discard(uid)
+        if taken_back and self.may_be_further(uid):
+            self._regained[uid] = generation
+            self._generations[uid].add(generation)
+            self._compares_until_s = now_s + RETURN_S
+
+    def superseded(self, uid: ExpertUID, now_s: float) -> None:
+        """Another host has the better claim. Compare again if the expert was taken back recently."""
+        generation = self._regained.pop(uid, None)
+        if generation is not None and now_s < self._compares_until_s:
+            self.ours[uid] = generation
+            self._compares_until_s = now_s + RETURN_S
+
+    def handed_over(self, uid: ExpertUID) -> None:
+        """A successor has our state, so no copy of ours is taken back any more."""
+        for known in (self._regained, self._versions, self._generations):
+            known.pop(uid, None)
 
     def leaves_alone(self, memory: Memory, now_s: float) -> bool:
         """Tell whether an expert that nobody has is its host's to take back."""
@@ -77,17 +117,28 @@ class Returning:
         """Tell whether our copy has enough steps to be compared with that of another host."""
         return self._versions.get(uid, 0) > LEAD_MIN
 
+    def is_pending(self, uid: ExpertUID) -> bool:
+        """Tell whether our copy has yet to be compared with that of another host."""
+        return uid in self.ours and self.may_be_further(uid)
+
+    def asks_again(self, event: OffersFound, live: Sequence[HostRecord]) -> bool:
+        """Tell whether to postpone the decision, because a later host has not said how far it is."""
+        if self.is_ours_still(event.uid, live) or _host_version(event, live) is not None:
+            return False
+        self._unanswered.add(event.uid)
+        return self.protects(event.uid, event.now_s)
+
     def prevails(self, ours: SnapshotOffer, event: OffersFound, live: Sequence[HostRecord]) -> bool:
         """Tell whether to take an expert back. Only its host can say how far it is now."""
-        for keeper, offer in event.offers:
-            is_current = keeper == offer.host and HostRecord(offer.epoch, keeper) in live[:1]
-            if is_current and abs(ours.version - offer.version) > LEAD_MIN:
-                return ours.version > offer.version
-        return self.is_ours_still(event.uid, live)
+        theirs = _host_version(event, live)
+        if theirs is not None and abs(ours.version - theirs) > LEAD_MIN:
+            return ours.version > theirs
+        # If a later host is gone without an answer, its keepers may have more than we do.
+        return event.uid not in self._unanswered and self.is_ours_still(event.uid, live)
 
     def protects(self, uid: ExpertUID, now_s: float) -> bool:
         """Tell whether our copy must not be replaced yet, because it may be taken back."""
-        return uid in self.ours and now_s < self.until_s and self.may_be_further(uid)
+        return now_s < self._compares_until_s and (self.is_pending(uid) or uid in self._regained)
 
     def newest_of_ours(
         self, event: OffersFound, memory: Memory
@@ -96,7 +147,8 @@ class Returning:
         ours = [
             offer
             for _, offer in event.offers
-            if (offer.host, offer.epoch) == (self.me, self.ours[event.uid])
+            if offer.host == self.me
+            and offer.epoch in self._generations.get(event.uid, ())
             and offer.root not in memory.failures
         ]
         if not ours:

@@ -11,16 +11,19 @@ from murmura.protocols.core import DrainWanted, Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.events import (
     Adopt,
+    AnswerHandOver,
     Create,
     Drop,
     Effect,
     FindSnapshots,
     HandedOver,
+    HandOverOffered,
     Hosted,
     HostFailed,
     HostRecordsSeen,
     NodesSeen,
     OffersFound,
+    Probed,
 )
 from murmura.protocols.moe.generation import changes, next_generation
 from murmura.protocols.moe.messages import Seen, SnapshotOffer
@@ -31,10 +34,14 @@ from murmura.protocols.moe.view import HostRecord
 
 UIDS = list(Grid("ffn0", (2, 1)).uids())
 UID, LATER = UIDS
-ME, OTHER = PeerID(b"me"), PeerID(b"other")
+ME, OTHER, NEXT = PeerID(b"me"), PeerID(b"other"), PeerID(b"next")
 RNG = random.Random(5)
 FIRST = next_generation(0, RNG)
 SECOND = next_generation(FIRST, RNG)
+STALE = next_generation(SECOND, random.Random(6))
+"""In which OTHER has resumed from an old snapshot."""
+MOVED = next_generation(STALE, random.Random(7))
+"""In which NEXT has taken that copy over."""
 
 
 def offer(version: int, *, host: PeerID = ME, generation: int = SECOND) -> SnapshotOffer:
@@ -114,6 +121,104 @@ def test_it_takes_back_what_another_node_has_resumed_from_a_stale_snapshot(
     effects = found(core, (ME, offer(100)), (OTHER, offer(theirs, host=OTHER, generation=fourth)))
     assert [(e.offer.version, e.epoch > fourth) for e in effects] == [(100, True)] * taken
     assert core.protects(UID, 0.7) == taken
+
+
+def taking_back() -> tuple[Placement, int]:
+    """Return a core that is about to host its 100 steps in place of OTHER's 20, and the generation."""
+    core = back({UID: offer(100)}, host_records=[HostRecord(STALE, OTHER)])
+    find(core)
+    (adopt,) = found(core, (ME, offer(100)), (OTHER, offer(20, host=OTHER, generation=STALE)))
+    assert isinstance(adopt, Adopt)
+    assert adopt.epoch < MOVED
+    return core, adopt.epoch
+
+
+def moved(now_s: float) -> HostRecordsSeen:
+    return HostRecordsSeen(now_s, {UID: [HostRecord(MOVED, NEXT)]})
+
+
+@pytest.mark.parametrize("hosted_first", [True, False])
+@pytest.mark.parametrize(("theirs", "taken"), [(20, True), (100, False)])
+def test_a_stale_copy_that_changes_hands_meanwhile_is_compared_again(
+    hosted_first: bool, theirs: int, taken: bool
+) -> None:
+    core, generation = taking_back()
+    events = [Hosted(1.0, UID, generation), moved(1.0)]
+    for event in events if hosted_first else reversed(events):
+        effects = core.handle(event)
+        assert core.protects(UID, 1.0)
+    assert Drop(UID, "superseded") in effects
+    assert find(core, 1.5) == [UID]
+    ours = offer(110, generation=generation) if hosted_first else offer(100)
+    effects = found(core, (ME, ours), (NEXT, offer(theirs, host=NEXT, generation=MOVED)))
+    assert [(e.offer, e.epoch > MOVED) for e in effects] == [(ours, True)] * taken
+    assert core.protects(UID, 1.6) == taken
+
+
+def test_it_gives_way_as_any_host_does_a_minute_after_it_took_an_expert_back() -> None:
+    core, generation = taking_back()
+    core.handle(Hosted(1.0, UID, generation))
+    core.handle(moved(1.0 + RETURN_S))
+    assert not core.to_take_back
+
+
+def test_what_it_took_back_and_handed_over_is_not_taken_back_again() -> None:
+    core, generation = taking_back()
+    core.handle(Hosted(1.0, UID, generation))
+    core._hand_over(UID, NEXT)
+    successor = next_generation(generation, RNG)
+    core.handle(HostRecordsSeen(2.0, {UID: [HostRecord(successor, NEXT)]}))
+    core.handle(HandedOver(2.1, UID, generation, True, successor))
+    assert not core.protects(UID, 2.1)
+    assert not find(core, 2.5)
+
+
+def test_a_stale_copy_is_not_taken_over_in_place_of_its_own() -> None:
+    core = back({UID: offer(100)}, host_records=[HostRecord(STALE, OTHER)])
+    offered = HandOverOffered(0.2, OTHER, offer(20, host=OTHER, generation=STALE), UID)
+    assert core.handle(offered) == [AnswerHandOver(UID)]
+    assert find(core) == [UID]
+
+
+def test_the_host_is_asked_before_it_is_known_to_take_part() -> None:
+    core = back({UID: offer(100)}, host_records=[HostRecord(MOVED, NEXT)])
+    assert FindSnapshots(UID, (OTHER, NEXT)) in core.handle(Tick(0.5))
+
+
+def test_a_silent_host_is_asked_again() -> None:
+    core = back({UID: offer(100)}, host_records=[HostRecord(STALE, OTHER)])
+    find(core)
+    assert not found(core, (ME, offer(100)))
+    assert find(core, 1.0) == [UID]
+    (adopt,) = found(core, (ME, offer(100)), (OTHER, offer(20, host=OTHER, generation=STALE)))
+    assert isinstance(adopt, Adopt)
+
+
+def test_a_silent_host_is_asked_for_a_minute_only() -> None:
+    core = back({UID: offer(100)}, host_records=[HostRecord(STALE, OTHER)])
+    find(core)
+    assert not core.handle(OffersFound(RETURN_S, UID, ((ME, offer(100)),), (OTHER,)))
+    assert not core.to_take_back
+
+
+def test_the_expert_of_a_host_that_died_without_an_answer_is_an_ordinary_orphan() -> None:
+    core = back({UID: offer(100)}, host_records=[HostRecord(STALE, OTHER)])
+    find(core)
+    found(core, (ME, offer(100)))
+    core.handle(Probed(0.7, OTHER, False))
+    find(core, 1.0)
+    assert not found(core, (ME, offer(100)), (NEXT, offer(200, host=OTHER, generation=STALE)))
+    assert not core.to_take_back
+
+
+def test_a_host_that_was_down_and_states_an_expert_again_is_noticed() -> None:
+    core = back({})
+    core.handle(Probed(1.0, NEXT, False))
+    assert not core.has_unlisted_host
+    core.handle(moved(2.0))
+    assert core.has_unlisted_host
+    core.handle(NodesSeen(2.1, {OTHER: 9, NEXT: 9}))
+    assert not core.has_unlisted_host
 
 
 def test_a_later_generation_does_not_replace_much_more_work() -> None:
