@@ -329,8 +329,9 @@ SUITE: Final = (
             ((Placement, "_handed_over", _handed_over_anyway),)),
     Planted("an expert steps while it is handed over", HandOverLosesNothing, ((shell, "judge_call", _frozen_steps),)),
     Planted("who leaves gives nothing away", HandOverLosesNothing, ((Placement, "_hand_over_all", _leaves_at_once),)),
+    # Rare. To find another seed, filter for much message loss, one keeper, and a power loss before the first checkpoint.
     Planted("who is silent is taken to have no snapshot", NothingIsLost,
-            ((Placement, "_offers_found", _offers_at_once),), first_seed=278),
+            ((Placement, "_offers_found", _offers_at_once),), first_seed=38871),
     Planted("the newest offer counts, whoever signed it", OnlyWhatAHostSigned,
             ((evidence.Memory, "signed_by_a_host", _everybody_signs),), first_seed=5),
     Planted("a stranger's snapshot is the last resort", OnlyWhatAHostSigned, ((evidence, "_witnessed", _last_resort),), first_seed=5),
