@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from murmura.protocols.contributions.ledger import Stepping
 from murmura.protocols.ids import PeerID
@@ -142,6 +142,15 @@ EXPORT_OPTIONS: Final = {
 }
 """The options of `murmura export` in modes that fine-tune and retain their best model."""
 EXPORT_DTYPES: Final = ("float32", "bfloat16", "float16")
+Merge: TypeAlias = bool | Literal["original"]
+"""Whether an export merges adapters. `original` merges them into the published weights, instead of
+the quantized ones that they were trained with.
+"""
+
+
+def merge_of(options: Mapping[str, Any]) -> Merge:
+    """Read the export option `merged`."""
+    return "original" if options.get("merged") == "original" else bool(options.get("merged"))
 
 
 UnusedSettings: TypeAlias = Iterator[tuple[str, tuple[str, ...], str]]

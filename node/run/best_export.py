@@ -13,6 +13,7 @@ from murmura.node.run.export_options import no_best_model
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation, ValidationHistory, best_model_warnings
 from murmura.swarm.hosting.spool import SpooledTensors
+from murmura.swarm.mode_info import Merge
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
@@ -26,7 +27,7 @@ def export_best(
     histories: Sequence[ValidationHistory],
     checkpoints: Sequence[Checkpoint],
     *,
-    merge: bool = False,
+    merge: Merge = False,
     dtype: str = "",
 ) -> dict[str, Any]:
     """Write the best complete model, and return facts and `warnings` about it. Raises NodeError.

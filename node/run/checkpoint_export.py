@@ -15,6 +15,7 @@ from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.saving import describe, save_model
+from murmura.swarm.mode_info import Merge
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
 from murmura.swarm.state.export import ExportError
 from murmura.swarm.state.stored_model import PartsMissingError, StoredModel, load_parameters
@@ -26,7 +27,7 @@ def export_checkpoints(
     checkpoints: Sequence[Checkpoint],
     *,
     step: int | None,
-    merge: bool = False,
+    merge: Merge = False,
     dtype: str = "",
     final: bool = False,
     refused: Sequence[Refused] = (),
@@ -56,7 +57,7 @@ def export_checkpoints(
 
 
 def write_model(
-    path: Path, run: RunSpec, model: StoredModel, *, merge: bool, dtype: str
+    path: Path, run: RunSpec, model: StoredModel, *, merge: Merge, dtype: str
 ) -> dict[str, Any]:
     """Write a model that was read from checkpoints, and return facts about it. Raises NodeError."""
     info = info_of(run.mode)

@@ -181,6 +181,11 @@ class HuggingFaceSpec:
             raise SchemaError("base_bits", "applies to frozen weights, so it needs [model.lora]")
 
     @property
+    def is_quantized(self) -> bool:
+        """Whether the frozen weights differ noticeably from the published ones."""
+        return self.base_bits < 16
+
+    @property
     def end_parameters(self) -> int:
         """Of the embedding, and again of the output."""
         return self.vocabulary * self.width

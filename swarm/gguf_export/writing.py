@@ -37,18 +37,25 @@ def check_gguf(path: Path, run: RunSpec) -> None:
 
 
 def save_gguf(
-    path: Path, run: RunSpec, parameters: Mapping[str, Tensor], *, step: int, dtype: str = ""
+    path: Path,
+    run: RunSpec,
+    parameters: Mapping[str, Tensor],
+    *,
+    step: int,
+    dtype: str = "",
+    original: bool = False,
 ) -> int:
     """Write the file atomically, and return its size in bytes. Raises DataError, OSError.
 
     Args:
       parameters: all that the run trains. May be lazy.
+      original: see `TrainedModel`.
     """
     model = _model_of(run, path)
     writer, architecture = _header(Path(model.folder), run)
     writer.add_uint64("murmura.step", step)
     with offline():
-        trained = TrainedModel(model, parameters)
+        trained = TrainedModel(model, parameters, original=original)
     with replacing(path) as file, closing(writer):
         _write(
             Path(file.name), writer, architecture, trained, dtype or default_dtype(model, run.data)

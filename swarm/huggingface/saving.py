@@ -40,6 +40,7 @@ from murmura.swarm.huggingface.shards import STAGING, write_shards
 from murmura.swarm.huggingface.stopping import stop_tokens
 from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
 from murmura.swarm.huggingface.trained import TrainedModel
+from murmura.swarm.mode_info import Merge
 from murmura.swarm.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
@@ -60,7 +61,7 @@ def save_folder(
     parameters: Mapping[str, Tensor],
     about: Mapping[str, Any],
     *,
-    merge: bool = False,
+    merge: Merge = False,
     turns: TurnsSpec | None = None,
     dtype: str = "",
     data: DataSpec | None = None,
@@ -91,12 +92,14 @@ def save_folder(
     _check_export(path, source, adapts=adapts)
     dtype = dtype or ("float32" if adapts else default_dtype(model, data))
     check_dtype(dtype)
-    trained = None if adapts else TrainedModel(model, parameters)
+    trained = None if adapts else TrainedModel(model, parameters, original=merge == "original")
     chat = data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else turns
     stops, template = trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
         told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode(chat)
+    if adapts and model.is_quantized:
+        told["base_bits"] = model.base_bits
     # ABOUT comes early, so that an interrupted export is recognized as ours.
     if trained is None:
         assert model.lora is not None

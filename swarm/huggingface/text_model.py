@@ -33,6 +33,7 @@ from murmura.swarm.huggingface.saving import ABOUT
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.huggingface.weights import as_frozen
 from murmura.swarm.inference.completion import continue_text
 from murmura.swarm.inference.model import LanguageModel, Processor, RequestError
 from murmura.swarm.inference.sampling import TEMPERATURE, Sampling
@@ -125,7 +126,11 @@ def open_folder(folder: Path) -> TokenTextModel:
     base = folder
     if (folder / ADAPTER_CONFIG).is_file():
         base, lora, adapters = load_adapters(folder)
-        module = CausalLm(merged(_load(base).network, lora, adapters))
+        network = _load(base).network
+        if (bits := about.get("base_bits")) in (4, 8):
+            for name, weight in network.named_parameters():
+                weight.data = as_frozen(network, name, weight.data, bits)
+        module = CausalLm(merged(network, lora, adapters))
     else:
         module = _load(base)
     model = writer_of(module.eval(), base, chat=chat or turns)

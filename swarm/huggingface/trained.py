@@ -13,18 +13,23 @@ from murmura.swarm.huggingface.adapters import Merger, adapts_ends
 from murmura.swarm.huggingface.causal_lm import PREFIX, open_weights, skeleton
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.folder import has_weights
+from murmura.swarm.huggingface.weights import as_frozen
 
 
 class TrainedModel:
-    """Adapters are merged into the original weights, even if training quantized them.
+    """Adapters are merged into the weights that they were trained with, whose rounding they make up for.
 
     Args:
       parameters: all that the run trains, under its names. May be lazy.
+      original: merge them into the folder's weights instead, even if training quantized those.
     Raises:
       DataError: they are not those of the whole model.
     """
 
-    def __init__(self, model: HuggingFaceSpec, parameters: Mapping[str, Tensor]) -> None:
+    def __init__(
+        self, model: HuggingFaceSpec, parameters: Mapping[str, Tensor], *, original: bool = False
+    ) -> None:
+        self._bits = model.base_bits if model.is_quantized and not original else None
         folder, self._parameters = Path(model.folder), parameters
         self._keys = {key.removeprefix(PREFIX): key for key in parameters}
         self.network = skeleton(open_config(folder, tied=model.tied))
@@ -34,6 +39,7 @@ class TrainedModel:
         buffers = dict(self.network.named_buffers())
         self.forms: dict[str, Tensor] = {n: t for n, t in state.items() if n in own or n in buffers}
         """What a file contains, with the parameters on the meta device. Tied ones appear once."""
+        self._frozen = own.keys()
         self._merger = None
         if model.lora is not None:
             adapters = {name: parameters[key] for name, key in self._keys.items()}
@@ -46,7 +52,10 @@ class TrainedModel:
     def __getitem__(self, name: str) -> Tensor:
         """Raises DataError."""
         if self._merger is not None:
-            return self._merger.merged(name, self._base[name])
+            weight = self._base[name]
+            if self._bits and name in self._frozen:
+                weight = as_frozen(self.network, name, weight, self._bits)
+            return self._merger.merged(name, weight)
         tensor = self._parameters[self._keys[name]] if name in self._keys else self._base[name]
         if tensor.shape != self.forms[name].shape:
             raise DataError(f"the parameter {name} does not have the model's shape")

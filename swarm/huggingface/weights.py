@@ -15,7 +15,7 @@ from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import check_interrupt
-from murmura.swarm.huggingface.frozen import freeze
+from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
 from murmura.swarm.state.tensor_file import TensorReader
 
 
@@ -105,11 +105,24 @@ def fill(network: Any, weights: Weights | dict[str, Tensor], frozen_bits: int | 
         elif frozen_bits is None:
             loaded[id(old)] = nn.Parameter(weights[name].float())
         else:
-            is_end = isinstance(owner, nn.Embedding) or owner is network.get_output_embeddings()
-            is_router = path.endswith((".gate", ".router"))
-            bits = max(16, frozen_bits) if is_end or is_router else frozen_bits
+            bits = bits_of(network, name, frozen_bits)
             loaded[id(old)] = nn.Parameter(freeze(weights[name], bits), requires_grad=False)
         setattr(owner, attribute, loaded[id(old)])
+
+
+def bits_of(network: Any, name: str, frozen_bits: int) -> int:
+    """Return the most bits that a frozen parameter keeps. Embeddings and routers keep 16."""
+    path = name.rpartition(".")[0]
+    owner = network.get_submodule(path)
+    is_end = isinstance(owner, nn.Embedding) or owner is network.get_output_embeddings()
+    is_router = path.endswith((".gate", ".router"))
+    return max(16, frozen_bits) if is_end or is_router else frozen_bits
+
+
+def as_frozen(network: Any, name: str, weight: Tensor, frozen_bits: int) -> Tensor:
+    """Return the float32 values that a frozen parameter has in training."""
+    frozen = freeze(weight, bits_of(network, name, frozen_bits))
+    return frozen.widened() if isinstance(frozen, FrozenWeight) else frozen
 
 
 def _ends(network: Any) -> tuple[nn.Module, nn.Module]:

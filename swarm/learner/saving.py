@@ -11,7 +11,7 @@ from torch import Tensor
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.folder import is_gguf
-from murmura.swarm.mode_info import EXPORT_DTYPES
+from murmura.swarm.mode_info import EXPORT_DTYPES, Merge
 from murmura.swarm.state.export import describe, write_tensors
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
@@ -24,7 +24,7 @@ def save_model(
     parameters: Mapping[str, Tensor],
     about: Mapping[str, Any],
     *,
-    merge: bool = False,
+    merge: Merge = False,
     dtype: str = "",
 ) -> int:
     """Write a model, and return its size in bytes. Raises DataError, OSError.
@@ -40,7 +40,8 @@ def save_model(
     if is_gguf(path):
         from murmura.swarm.gguf_export.writing import save_gguf
 
-        return save_gguf(path, run, parameters, step=about["step"], dtype=dtype)
+        original = merge == "original"
+        return save_gguf(path, run, parameters, step=about["step"], dtype=dtype, original=original)
     if isinstance(run.model, HuggingFaceSpec):
         from murmura.swarm.huggingface.saving import save_folder
 

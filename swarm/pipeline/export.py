@@ -15,6 +15,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.saving import describe, save_model
+from murmura.swarm.mode_info import Merge
 from murmura.swarm.pipeline.best import wire_name
 from murmura.swarm.pipeline.gathering import Gathering
 from murmura.swarm.pipeline.parts import parameter_specs, part_name
@@ -29,7 +30,7 @@ from murmura.swarm.state.transfer import Fetch, FetchError
 
 
 async def export_run(
-    peer: PipelinePeer, resources: Resources, path: Path, *, merge: bool = False, dtype: str = ""
+    peer: PipelinePeer, resources: Resources, path: Path, *, merge: Merge = False, dtype: str = ""
 ) -> dict[str, Any]:
     """Gather the model and write it. Raises FetchError, and OSError and DataError from writing.
 
@@ -46,7 +47,7 @@ async def export_best(
     store: BestStore,
     path: Path,
     *,
-    merge: bool,
+    merge: Merge,
     dtype: str,
 ) -> dict[str, Any]:
     """Write the model with the lowest validation loss. Raises what `export_run` raises."""
@@ -99,7 +100,7 @@ def _spool_folder(path: Path) -> Path:
 
 
 async def _write(
-    path: Path, run: RunSpec, model: StoredModel, *, merge: bool, dtype: str
+    path: Path, run: RunSpec, model: StoredModel, *, merge: Merge, dtype: str
 ) -> dict[str, Any]:
     """Write on a separate thread: it can take minutes, and training needs the node's own."""
 
