@@ -29,7 +29,7 @@ class Answers:
     @staticmethod
     def from_plain(plain: Mapping[str, Any]) -> Answers:
         """Read the form that `murmura status --json` has. Raises SchemaError."""
-        return decode(Answers, {key: value for key, value in plain.items() if value is not None})
+        return decode(Answers, dict(plain))
 
 
 def answers_text(answers: Answers) -> str:

@@ -13,11 +13,11 @@ from typing import Any, Final
 from murmura.node.control.local import MURMURA, LocalNode
 
 _TIMEOUT_S: Final = 1200.0
-_FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")
+FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")
 
 
-def murmura(state: Path, *arguments: object) -> str:
-    environ = os.environ | {"MURMURA_STATE_DIR": str(state), "MURMURA_THREADS": "1"}
+def murmura(state: Path, *arguments: object, threads: int = 1) -> str:
+    environ = os.environ | {"MURMURA_STATE_DIR": str(state), "MURMURA_THREADS": str(threads)}
     command = [*MURMURA, *map(str, arguments)]
     done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -38,9 +38,9 @@ def train(folder: Path, datasets: Mapping[str, Path], *options: str) -> dict[str
         nodes: dict[str, LocalNode] = {}
         for name, data in datasets.items():
             how = (data, "--join", nodes[founder].ask("invite")["invite"]) if nodes else (file,)
-            nodes[name] = stack.enter_context(LocalNode(folder / name, *map(str, how), *_FLAGS))
+            nodes[name] = stack.enter_context(LocalNode(folder / name, *map(str, how), *FLAGS))
             nodes[name].wait_ready()
-        statuses = {name: _finish(node) for name, node in nodes.items()}
+        statuses = {name: finish(node) for name, node in nodes.items()}
         for name in nodes:
             murmura(folder / name, "export", folder / f"{name}.best", "--best")
             if "--own-data" in options:
@@ -48,7 +48,7 @@ def train(folder: Path, datasets: Mapping[str, Path], *options: str) -> dict[str
     return statuses
 
 
-def _finish(node: LocalNode) -> dict[str, Any]:
+def finish(node: LocalNode) -> dict[str, Any]:
     deadline_s = time.monotonic() + _TIMEOUT_S
     while time.monotonic() < deadline_s:
         status = node.ask("status", timeout_s=60.0)

@@ -245,7 +245,7 @@ class Drafter:
         for line in (*report.lines(), *summary_of(found)):
             self.say(line.replace("murmura new PATH --context", "murmura amend --context"))
         if not found.data.training_sequences or (
-            run.training.evaluate_every and not len(found.corpus.validation)
+            run.validates and not len(found.corpus.validation)
         ):
             raise ConfigError(f"{request.data} has too little data for training and validation")
         is_original = found.context == getattr(self.chain.original.model, "context", 0)

@@ -24,7 +24,7 @@ from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import NO_DISPLAY
 from murmura.node.modes import build_mode
-from murmura.node.run.export_options import check_options, no_best_model
+from murmura.node.run.export_options import NEWEST_IS_BEST, check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
 from murmura.node.run.file_places import (
     TEXT,
@@ -61,7 +61,7 @@ from murmura.swarm.mode import (
     RunContext,
     StageMissingError,
 )
-from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.mode_info import NodeOptions, merge_of
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
@@ -344,6 +344,9 @@ class TrainingService:
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model. Raises NodeError."""
         check_options(self.name, options)
+        notes = []
+        if options.get("best") and self._node.run.teaches_facts:
+            options, notes = {**options, "best": False}, [NEWEST_IS_BEST]
         checkpoints, best = self._node.checkpoints, options.get("best")
         if best and not (checkpoints.enabled and checkpoints.best.history.best):
             raise no_best_model()
@@ -365,18 +368,20 @@ class TrainingService:
                     " copy, or use `murmura export --merged`"
                 )
             facts = await self._mode.export(path, options)
+            is_scored = not (best or options.get("consensus") or merge_of(options) == "original")
             warnings += await trio.to_thread.run_sync(
                 write_credits,
                 path,
                 run,
                 facts.get("step", progress.step or 0),
                 self._node.ledger.entries(),
+                progress.answers if is_scored else None,
             )
             if best:
                 warnings += best_model_warnings(facts["step"], self._node.run.first_step)
             else:
                 warnings += progress.warnings
-            return facts | {"warnings": [*warnings, *progress.problems]}
+            return facts | {"warnings": [*notes, *warnings, *progress.problems]}
         except StageMissingError as error:
             raise NodeError(
                 str(error),

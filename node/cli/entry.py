@@ -35,6 +35,7 @@ _GROUPS: Final = {
     },
     "Use the model": {
         "chat": "Chat with the trained model.",
+        "eval": "Count the questions that the model answers correctly.",
         "serve": "Serve the model with an OpenAI-compatible API.",
         "export": "Export the trained model as safetensors or GGUF.",
         "generate": "Generate text with an exported model.",

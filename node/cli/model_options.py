@@ -1,4 +1,4 @@
-"""What `murmura chat`, `serve` and `generate` share."""
+"""What `murmura chat`, `serve`, `eval` and `generate` share."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from murmura.node.cli.options import F, FiniteRange, node_options
 from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:
+    from murmura.node.host.config import Effective
     from murmura.node.serving.source import Source
 
 temperature_option = click.option(
@@ -33,7 +34,12 @@ seed_option = click.option(
 
 def model_options(function: F) -> F:
     """Add the arguments of `load_source`."""
-    function = node_options(function)
+    model = click.argument("model", required=False, type=click.Path(path_type=Path))
+    return model(compute_options(node_options(function)))
+
+
+def compute_options(function: F) -> F:
+    """Add --threads, --device and --trust-chat-template."""
     for add in (
         click.option(
             "--threads", type=click.IntRange(1, 1024), metavar="N", help="Compute threads."
@@ -44,10 +50,22 @@ def model_options(function: F) -> F:
             is_flag=True,
             help="If the run has no chat format: execute its model's Jinja chat template.",
         ),
-        click.argument("model", required=False, type=click.Path(path_type=Path)),
     ):
         function = add(function)
     return function
+
+
+def load_settings(**given: str | int | None) -> Effective:
+    """Read the node's settings with these flags, and load torch with its threads. Raises NodeError."""
+    from murmura.node.host.config import load
+    from murmura.node.host.container import cores_available
+    from murmura.swarm.hosting.threads import load_torch
+
+    flags = {name: value for name, value in given.items() if value is not None}
+    file = flags.pop("config_file", None)
+    settings = load(flags, config_file=Path(str(file)) if file else None)
+    load_torch(settings.config.threads or cores_available())
+    return settings
 
 
 def load_source(
@@ -60,15 +78,7 @@ def load_source(
     **places: str | None,
 ) -> Source:
     """Open the model and describe it on stderr. Raises NodeError."""
-    from murmura.node.host.config import load
-    from murmura.node.host.container import cores_available
-    from murmura.swarm.hosting.threads import load_torch
-
-    given = {"device": device, "threads": threads, **places}
-    flags = {name: value for name, value in given.items() if value is not None}
-    file = flags.pop("config_file", None)
-    settings = load(flags, config_file=Path(str(file)) if file else None)
-    load_torch(settings.config.threads or cores_available())
+    settings = load_settings(device=device, threads=threads, **places)
     from murmura.node.serving.source import open_source
 
     def snapshot(path: Path) -> None:

@@ -19,7 +19,7 @@ from murmura.protocols.ids import PeerID
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_USE_FILES: Final = ("amend", "bench", "chat", "checkpoints", "doctor", "export", "serve")
+_USE_FILES: Final = ("amend", "bench", "chat", "checkpoints", "doctor", "eval", "export", "serve")
 """Commands that use the state directory's files. Root runs them as that directory's owner."""
 
 
@@ -94,6 +94,24 @@ def text_options(function: F) -> F:
         help="Column of a table to read as plain text.",
     )
     return encoding(column(function))
+
+
+def dataset_options(function: F) -> F:
+    """Add `text_options`, and those that choose a dataset's columns and subset."""
+    for flag, text in (
+        ("--subset", "Configuration of a dataset that has several."),
+        ("--messages-column", "Column with a list of messages."),
+        ("--system-column", "Column with the system prompt."),
+        ("--answer-column", "Column with the answer."),
+    ):
+        function = click.option(flag, default="", metavar="NAME", help=text)(function)
+    prompt = click.option(
+        "--prompt-column",
+        multiple=True,
+        metavar="NAME",
+        help="Column with the user's message. Repeat it to join several columns.",
+    )
+    return text_options(prompt(function))
 
 
 def connect(

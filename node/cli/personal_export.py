@@ -11,24 +11,22 @@ import click
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.amendments.store import Store
+from murmura.node.amendments.stored_run import stored_run
 from murmura.node.errors import NodeError
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.paths import Paths
 from murmura.node.run.checkpoint_export import write_model
-from murmura.node.run.file import read_run_file
-from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.forecast import room_for_activations
 from murmura.node.run.last_run import last_run_of
-from murmura.node.run.own_files import with_stored_files
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.learner.personal import Personal, personalize
+from murmura.swarm.mode_info import Merge
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 from murmura.swarm.state.stored_model import StoredModel
 
@@ -39,7 +37,7 @@ def export_personal(
     config: NodeConfig,
     export_shared: Callable[[Path], dict[str, Any]],
     *,
-    merge: bool,
+    merge: Merge,
     dtype: str,
 ) -> dict[str, Any]:
     """Adapt the model that `export_shared` writes, save it, and return facts about it. Raises NodeError."""
@@ -67,17 +65,15 @@ def export_personal(
 
 
 def _last_run(paths: Paths) -> tuple[RunSpec, Path]:
-    run_id = last_run_of(paths)
-    if run_id is None or not paths.kept_run(run_id).exists():
+    run = stored_run(paths, last_run_of(paths))
+    if run is None:
         raise NodeError("this node has not taken part in a run")
-    folder = paths.run_dir(run_id)
-    original = with_model_folder(read_run_file(paths.kept_run(run_id)), "", folder)
-    if not original.has_own_data:
+    if not run.has_own_data:
         raise NodeError(
             "all members of this run have the same data, so there is no personal model",
             "`murmura new PATH --own-data` creates a run to which each member brings its own",
         )
-    return with_stored_files(Store(folder, original).active().run, folder), folder
+    return run, paths.run_dir(run.run_id)
 
 
 def _adapt(run: RunSpec, file: Path, folder: Path, config: NodeConfig) -> Personal:

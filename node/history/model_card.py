@@ -11,8 +11,10 @@ from typing import Any, Final
 from murmura.node.errors import NodeError
 from murmura.node.history.contributions import unit_of
 from murmura.node.host.files import write_atomically
+from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.swarm.huggingface.hub import base_name_of
 
@@ -26,17 +28,21 @@ _BASE_FROM_PEERS: Final = (
 )
 
 
-def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...]) -> list[str]:
+def write_credits(
+    path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...], answers: Answers | None = None
+) -> list[str]:
     """Write a directory's model card, or a file's side file. Return warnings for the user."""
     facts = {"run": run.name, "run_id": str(run.run_id), "mode": run.mode, "step": step}
     facts |= summarize(entries, unit_of(run))
+    if answers is not None:
+        facts["answers"] = encode(answers)
     side_file = path.with_name(f"{path.name}.contributions.json")
     try:
         if path.is_dir():
             facts |= _base_model(run)
             _write_card(path, facts)
-            if (path / _ADAPTER_CONFIG).exists() and facts.get("base_name") == "":
-                return [_BASE_FROM_PEERS]
+            if (path / _ADAPTER_CONFIG).exists():
+                return list(_adapter_warnings(facts))
         elif entries or side_file.exists():
             text = json.dumps(facts, indent=2) + "\n"
             write_atomically(side_file, text.encode(), mode=path.stat().st_mode & 0o666)
@@ -45,14 +51,29 @@ def write_credits(path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...
     return []
 
 
-def _base_model(run: RunSpec) -> dict[str, str]:
+def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
+    if facts.get("base_name") == "":
+        yield _BASE_FROM_PEERS
+    if bits := facts.get("base_bits"):
+        yield (
+            f"these adapters were trained on {bits}-bit weights, and other programs answer worse with"
+            " them on the published ones: `murmura export PATH --merged` writes the trained model"
+        )
+
+
+def _base_model(run: RunSpec) -> dict[str, Any]:
     """A run identifies its base model by hash, so a copy from peers may have no name."""
     if not isinstance(run.model, HuggingFaceSpec):
         return {}
     folder, digest = Path(run.model.folder).resolve(), run.model.sha256
     hub_name = base_name_of(run.model) or ""
     name = hub_name or ("" if folder.stem == digest else folder.name)
-    return {"base_hub_name": hub_name, "base_name": name, "base_sha256": digest}
+    return {
+        "base_hub_name": hub_name,
+        "base_name": name,
+        "base_sha256": digest,
+        "base_bits": run.model.base_bits if run.model.is_quantized else None,
+    }
 
 
 def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
@@ -79,6 +100,14 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
     if "base_sha256" in facts:
         base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
         yield f"\nBase model: {base} (hash {_literal(facts['base_sha256'])})."
+        if facts["base_bits"]:
+            yield f"Its weights were quantized to {facts['base_bits']} bits for training."
+    if "answers" in facts:
+        yield f"\n## Answers\n\n{answers_text(Answers.from_plain(facts['answers']))}."
+        yield (
+            "\nThe final model answered greedily, on the node that exported it. An answer is right if it"
+            " contains the expected words or ends with the expected number."
+        )
     if not facts["contributors"]:
         return
     yield "\n## Contributors\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import math
 import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,14 +18,16 @@ from murmura.node.run.data_summary import summary_of
 from murmura.node.run.file import run_from_plain
 from murmura.node.run.fitting import Fitter, Setup
 from murmura.node.run.forecast import Machine, usable_machine
-from murmura.node.run.length import Length
+from murmura.node.run.length import AUTOMATIC, Length
 from murmura.node.run.new import CONTEXT, MUON_PASSES, PASSES, new_run
 from murmura.node.run.new_method import with_method
+from murmura.node.run.new_options import Overrides
 from murmura.node.run.new_own import OwnData
-from murmura.node.run.new_tuned import TUNING_PASSES, new_tuned_run
+from murmura.node.run.new_tuned import TUNING_PASSES, new_tuned_run, samples_min
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.run.spec import RUN_BYTES_MAX
+from murmura.protocols.run.training import Goal
 from murmura.protocols.schema import SchemaError, decode, default_of, encode
 from murmura.swarm.corpus.survey import Limits, Survey, format_for_members, survey
 from murmura.swarm.data.errors import DataError
@@ -36,6 +39,12 @@ from murmura.swarm.huggingface.stopping import answer_ends
 _CONVERSATION_TOKENS: Final = 4096
 _TEXT_TOKENS: Final = 512
 """Default limits. Memory grows with the length of a sequence."""
+_GOALS: Final = {
+    "facts": "Teaching facts ({how}): rows are repeated until the model knows them. If it should"
+    " learn to handle new inputs instead, use `murmura new PATH --teach skill`",
+    "skill": "Teaching a skill ({how}): the model should learn to handle new inputs. If it should"
+    " memorize every row instead, use `murmura new PATH --teach facts`",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +76,15 @@ class Choices:
     own: OwnData | None = None
     upload: float = 0.0
     """Of each member, in bytes per second."""
+    teach: Goal | None = None
+    lr: float = 0.0
+    batch: int = 0
+    members: int = 0
+    """Of a run on shared data."""
+
+    @property
+    def overrides(self) -> Overrides:
+        return Overrides(lr=self.lr, batch=self.batch, members=self.members)
 
     @property
     def length(self) -> Length:
@@ -86,6 +104,7 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
             *(options, model, limits, report),
             held_out=choices.validation,
             chat_template=choices.chat_template,
+            teach=choices.teach or (None if has_weights and not choices.validation else "skill"),
         )
     except DataError as error:
         raise ConfigError(str(error)) from error
@@ -98,8 +117,9 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         say(line)
     table = _without_defaults(found.data)
     if choices.own:
-        usual = MUON_PASSES if model is None else TUNING_PASSES if has_weights else PASSES
-        table = _own_table(found, choices, choices.passes or usual)
+        table = _own_table(
+            found, choices, choices.passes or _passes_max(found, choices, has_weights)
+        )
         found = dataclasses.replace(found, context=_context_for_members(found, limits))
     if model is None:
         text = _write(found, table, choices)
@@ -117,12 +137,24 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     passes = min(passes, table.get("passes_max", passes))
     if choices.own and not choices.own.members:
         say("Training starts at once (`murmura new PATH --own-data --members N` waits for others)")
+    if choices.teach or (has_weights and found.data.chat is not None):
+        say(_GOALS[found.teach].format(how="chosen" if choices.teach else "assumed"))
     say(f"Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
     if isinstance(run.model, HuggingFaceSpec) and (
         warning := _warning(found, run.model, has_weights)
     ):
         say(f"Warning: {warning}")
     return text
+
+
+def _passes_max(found: Survey, choices: Choices, has_weights: bool) -> int:
+    """Return the default limit on a member's passes. It never shortens the founder's default run."""
+    if found.tokenizer is None:
+        return MUON_PASSES
+    usual, sequences = TUNING_PASSES if has_weights else PASSES, len(found.corpus.training)
+    if choices.length != AUTOMATIC and found.teach == "skill":
+        return usual
+    return max(usual, math.ceil(samples_min(sequences, found.teach) / sequences))
 
 
 def _own_table(found: Survey, choices: Choices, passes: float) -> dict[str, Any]:
@@ -250,6 +282,8 @@ def _write_tuned(
             layers=setup.layers,
             weights_sha256=weights_sha256,
             own=choices.own,
+            teach=found.teach,
+            chosen=choices.overrides,
         )
 
     def run_of(setup: Setup) -> RunSpec:
@@ -287,6 +321,7 @@ def _write(found: Survey, table: dict[str, Any], choices: Choices) -> str:
         validation_sequences=-(-int(corpus.validation["length"].sum()) // found.context),
         length=choices.length,
         own=choices.own,
+        chosen=choices.overrides,
     )
 
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from typing import Final
 
 from murmura.protocols.shown import counted, shown
-from murmura.swarm.corpus.split import Corpus
 from murmura.swarm.corpus.survey import Survey
 
 _SPAN_CHARACTERS: Final = 600
@@ -21,7 +20,7 @@ def summary_of(found: Survey) -> Iterator[str]:
         yield f"Training: {lengths.sum():,} bytes"
     else:
         yield f"Training: {counted(len(lengths), 'sequence')} with {lengths.sum():,} tokens; context length {found.context:,}"
-    yield f"Validation: {_validation(corpus)}"
+    yield f"Validation: {_validation(found)}"
     if corpus.duplicates:
         yield f"Duplicates: {counted(corpus.duplicates, 'sequence')} left out, so that none is in both training and validation data"
     yield "Example, with the learned tokens in [[ ]]:"
@@ -29,14 +28,20 @@ def summary_of(found: Survey) -> Iterator[str]:
         yield f"  | {shown(line.expandtabs(4))}"
 
 
-def _validation(corpus: Corpus) -> str:
+def _validation(found: Survey) -> str:
+    corpus = found.corpus
     lengths = corpus.validation["length"]
+    if not len(lengths) and found.teach == "facts":
+        return "none, because a fact that is held out cannot be learned"
     if not len(lengths):
         return "none, so the run reports no validation loss and keeps no best model"
     size = f"{lengths.sum():,} bytes" if corpus.is_bytes else counted(len(lengths), "sequence")
     if corpus.given:
         return f"{size} from the dataset's own split"
-    return f"{size}, sampled and never trained on (`murmura new PATH --validation 0` trains on all)"
+    return (
+        f"{size}, sampled and never trained on (`murmura eval run.toml --list` lists them, and"
+        " `murmura new PATH --validation 0` trains on all)"
+    )
 
 
 def _example(found: Survey) -> str:

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
+
+NEWEST_IS_BEST: Final = (
+    "this run teaches facts and has no validation loss, so --best takes its newest model"
+)
 
 
 def check_options(mode: str, options: Iterable[str]) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from murmura.node.run.length import AUTOMATIC, Length
 from murmura.node.run.length import FLOPS_PER_CORE as FLOPS_PER_CORE
 from murmura.node.run.length import HOURS as HOURS
+from murmura.node.run.new_options import NO_OVERRIDES, Overrides
 from murmura.node.run.new_own import OwnData
 from murmura.protocols.shown import duration, shown
 
@@ -103,6 +104,7 @@ def new_run(
     validation_sequences: int = BATCH,
     length: Length = AUTOMATIC,
     own: OwnData | None = None,
+    chosen: Overrides = NO_OVERRIDES,
 ) -> str:
     """Return the text of a run file.
 
@@ -116,13 +118,14 @@ def new_run(
     batch = BATCH if tokens > _SHORT_RUN_TOKENS else BATCH // 2
     if own:  # the members' batches add up
         batch //= 2
+    batch = chosen.batch or batch
     steps, seconds = math.ceil(tokens / (batch * context)), tokens / _tokens_per_second(size, cores)
     work = work_keys(data, batch, length.key(tokens, text_bytes), steps, seconds)
     codec = averaging_keys(size.parameters)
     if own:
         table = own.mode_table(steps, seconds, codec, pretrained=False)
     else:
-        table = f"[collective]\n{recipe_key(data, 'pretraining')}\n{codec}\n"
+        table = f"[collective]\n{chosen.members_key()}{recipe_key(data, 'pretraining')}\n{codec}\n"
     return f"""\
 {head_of(name, data, comments, mode=own.mode if own else "collective")}
 [model]               # {size.parameters / 1e6:.1f} million parameters
@@ -137,7 +140,7 @@ context = {context}         # sequence length in bytes
 
 [optimizer]
 kind = "muon"
-lr = {muon_rate(size.width)}            # of the hidden matrices; the other rates are multiples of it
+lr = {chosen.lr or muon_rate(size.width)}            # of the hidden matrices; the other rates are multiples of it
 {schedule_keys(min(100, steps // 30))}
 
 {table}"""

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final
 
 _USUAL_MEMBERS: Final = 3
 _MOMENTUM: Final = 0.8
 """Of a large group that trains from scratch. Measured only for three members."""
+_TUNING_RATE_MAX: Final = 1.5
+"""A mean shrinks N unrelated updates by the root of N, which the outer rate of a fine-tuning run makes
+up for. At 2, whatever all members learn alike would oscillate.
+"""
 _ROUNDS: Final = 120
 _LOCAL_STEPS_MIN: Final = 4
 _LOCAL_STEPS_MAX: Final = 30
@@ -39,13 +44,15 @@ independent_averages = 0
 correct = false       # all members start from the same weights
 variance_factor = 0   # honest models differ when their data does
 """
-        momentum = 0.0 if pretrained else _MOMENTUM * (1 - 1 / (self.members or _USUAL_MEMBERS))
+        expected = self.members or _USUAL_MEMBERS
+        rate = min(_TUNING_RATE_MAX, round(math.sqrt(expected), 2)) if pretrained else 1.0
+        momentum = 0.0 if pretrained else _MOMENTUM * (1 - 1 / expected)
         wait_s = min(600, max(20, round(4 * local_steps * step_s)))
         return f"""\
 [collective]
 peers_to_start = {members}
 local_steps = {local_steps}       # steps between averaging rounds
-outer_rate = 1.0
+outer_rate = {rate}
 outer_momentum = {momentum:.2f}
 early_share = 1.0     # slow members finish their steps: nobody else has their data
 gather_floor_s = {wait_s}   # how long a round waits for them

@@ -17,12 +17,16 @@ from murmura.node.run.new import (
     toml,
     work_keys,
 )
+from murmura.node.run.new_options import NO_OVERRIDES, Overrides
 from murmura.node.run.new_own import OwnData
 from murmura.protocols.run import HuggingFaceSpec
+from murmura.protocols.run.training import Goal
 from murmura.swarm.models.footprint import trained_parameters, whole
 
 TUNING_PASSES: Final = 3
 """Over the text, for a model that can write already: after that it learns the text by heart."""
+FACT_PASSES: Final = 20
+"""Facts have to be learned by heart, whatever time that takes."""
 BATCH: Final = 8
 STEPS_MIN: Final = 60
 _SHORT_RUN_SAMPLES: Final = 2000
@@ -32,6 +36,17 @@ _FULL_RATE: Final = 1e-4
 """For 100 steps with 6 layers of width 768; docs/scaling.md has the sweeps."""
 _BYTES_PER_TOKEN: Final = 4
 _EIGHT_BITS: Final = "state_bits = 8        # saves 6 bytes of memory per parameter\n"
+_FACTS: Final = """\
+teach = "facts"       # they are memorized, so there is no validation loss; `murmura eval` checks them
+evaluate_every = {every}   # steps between the samples in `murmura status`"""
+
+
+def samples_min(sequences: int, teach: Goal) -> int:
+    """Return the length of the shortest default run on this many sequences."""
+    samples = STEPS_MIN * min(BATCH, sequences)
+    if teach == "facts":
+        return sequences * max(FACT_PASSES, math.ceil(samples / sequences))
+    return samples
 
 
 def new_tuned_run(
@@ -52,6 +67,8 @@ def new_tuned_run(
     layers: Sequence[int] = (),
     weights_sha256: str = "",
     own: OwnData | None = None,
+    teach: Goal = "skill",
+    chosen: Overrides = NO_OVERRIDES,
 ) -> str:
     """Return the text of a run file.
 
@@ -66,27 +83,32 @@ def new_tuned_run(
     sequences = sequences or max(BATCH, tokens // model.context)
     # Frozen weights have no gradient, which saves a third of the work.
     per_second = cores * FLOPS_PER_CORE / ((4 + 2 * model.trained_share) * model.parameters)
-    passes = TUNING_PASSES if has_weights else PASSES
     total = length.in_tokens(
         per_pass=tokens,
         per_second=per_second,
-        usual_passes=passes,
-        least=int(STEPS_MIN * min(BATCH, sequences) * tokens / sequences),
+        usual_passes=TUNING_PASSES if has_weights else PASSES,
+        least=int(samples_min(sequences, teach) * tokens / sequences),
     )
     samples = total * sequences / tokens
     is_short = samples < _SHORT_RUN_SAMPLES and not stages
-    batch = min(sequences, BATCH // 2 if is_short else BATCH)
+    batch = chosen.batch or min(sequences, BATCH // 2 if is_short else BATCH)
     steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     codec = averaging_keys(trained_parameters(model, whole(model)))
     if stages:
-        mode, table = "pipeline", _pipeline(stages, batch, layers, weights_sha256)
+        mode, table = "pipeline", _pipeline(stages, batch, layers, weights_sha256, chosen.members)
     elif own:
         mode = own.mode
         table = own.mode_table(steps, total / per_second, codec, pretrained=has_weights)
     else:
-        mode, table = "collective", f"[collective]\n{recipe}\n{codec}\n"
+        mode, table = "collective", f"[collective]\n{chosen.members_key()}{recipe}\n{codec}\n"
+    every = max(5, steps // 20)
+    if teach == "facts":
+        evaluation = _FACTS.format(every=every)
+    else:
+        evaluation = evaluation_keys(every, batch, None if own else validation_sequences)
+    rate = chosen.lr or f"{_rate(model, steps) if has_weights else 1e-3:.2g}"
     return f"""\
 {head_of(name, data, comments, mode=mode)}
 [model]               # {model.parameters / 1e6:,.1f} million parameters; {origin}
@@ -103,10 +125,10 @@ context = {model.context}         # longest sequence in tokens
 {_adapters(model)}
 [training]
 {work_keys(data, batch, length.key(total, tokens), steps, total / per_second)}
-{evaluation_keys(max(5, steps // 20), batch, None if own else validation_sequences)}
+{evaluation}
 
 [optimizer]
-lr = {_rate(model, steps) if has_weights else 1e-3:.2g}
+lr = {rate}
 weight_decay = {0.01 if has_weights else 0.1}
 {schedule_keys(min(100, steps // 10))}
 {_EIGHT_BITS if optimizer_bits == 8 else ""}
@@ -137,10 +159,14 @@ targets = {toml(model.lora.targets)}
 """
 
 
-def _pipeline(stages: int, batch: int, layers: Sequence[int], weights_sha256: str) -> str:
+def _pipeline(
+    stages: int, batch: int, layers: Sequence[int], weights_sha256: str, members: int
+) -> str:
     keys = f"layers = {list(layers)}   # in each stage\n" if layers else ""
     if weights_sha256:
         keys += f'weights_sha256 = "{weights_sha256}"   # lets a node download only its stage\n'
+    if members > stages:
+        keys += f"replicas_to_start = {members // stages}   # of each stage\n"
     return f"""\
 [pipeline]
 stages = {stages}            # minimum number of nodes; more nodes increase throughput

@@ -141,7 +141,7 @@ def pipeline_of(run: RunSpec) -> Pipeline:
         activations=table.activations,
         direct=table.direct,
         rebalance_s=table.rebalance_s,
-        evaluate_every=training.evaluate_every,
+        evaluate_every=training.evaluate_every if run.validates else 0,
         evaluation_microbatches=training.evaluation_samples // sequences,
         model=model,
         data=data,

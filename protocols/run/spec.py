@@ -108,6 +108,10 @@ class RunSpec(_Common):
             raise SchemaError("model.kind", "must be 'huggingface' to learn from conversations")
         if self.has_own_data:
             self._check_own_data()
+        if self.teaches_facts and not self.has_examples:
+            raise SchemaError(
+                "training.teach", "facts need a Hugging Face model and data from `murmura new`"
+            )
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)
         if self.start is not None:
@@ -148,6 +152,20 @@ class RunSpec(_Common):
         """Whether rows of a batch are whole examples, rather than windows of one token stream."""
         is_dataset = isinstance(self.data, ExamplesSpec | OwnDataSpec)
         return is_dataset and isinstance(self.model, HuggingFaceSpec)
+
+    @property
+    def has_conversations(self) -> bool:
+        """Whether some of its examples may be conversations."""
+        return isinstance(self.data, ExamplesSpec | OwnDataSpec) and self.data.chat is not None
+
+    @property
+    def teaches_facts(self) -> bool:
+        return self.training.teach == "facts"
+
+    @property
+    def validates(self) -> bool:
+        """Whether the validation loss is measured during training."""
+        return bool(self.training.evaluate_every) and not self.teaches_facts
 
     @property
     def evaluates_result(self) -> bool:

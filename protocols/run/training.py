@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal, TypeAlias
 
 from murmura.protocols.schema import Natural, Positive, Range, SchemaError
+
+Goal: TypeAlias = Literal["facts", "skill"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainingSpec:
     """Batch size, length of the run and evaluation."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes")
+    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes", "teach")
 
     batch: Annotated[int, Range(1, 1 << 24)] = 32
     """Samples or sequences per optimizer step: global in a pipeline or with `collective.recipe`,
@@ -21,13 +23,19 @@ class TrainingSpec:
     steps: Positive = 120
     """Length of the run in optimizer steps of `batch` samples."""
     evaluate_every: Natural = 10
-    """Steps between evaluations of the validation loss; 0 disables them."""
+    """Steps between evaluations of the validation loss; 0 disables them. A run that teaches facts
+    only generates samples at this interval.
+    """
     evaluation_samples: Annotated[int, Range(1, 1 << 24)] = 16
     """Validation samples per evaluation."""
     tokens: Natural = 0
     """Length of the run in tokens, instead of `steps`."""
     passes: Annotated[float, Range(0.0, 1e6)] = 0.0
     """Length of the run in passes over the data (epochs), instead of `steps`."""
+    teach: Goal = "skill"
+    """A `skill` should carry over to unseen data, which the validation loss measures. `facts` must be
+    memorized, so there is no validation loss, and members hold out none of their own data.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -260,10 +260,12 @@ class Holder:
         """
         if self._own_is_best:
             evaluation = self.learner.evaluate(writes=True)
-            retain(max(self.step, self.learner.trained), evaluation.loss, self.learner.flat)
+            step, parameters = max(self.step, self.learner.trained), self.learner.flat
         else:
             evaluation = self.learner.evaluate_on(self.outer.parameters, writes=True)
-            retain(self.version, evaluation.loss, self.outer.parameters)
+            step, parameters = self.version, self.outer.parameters
+        if evaluation.has_loss:
+            retain(step, evaluation.loss, parameters)
         return evaluation
 
     def best(self) -> tuple[int, Tensor]:

@@ -167,6 +167,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             has_data=self._has_data,
         )
 
+    def _result(self, model: Holder) -> tuple[str, Tensor]:
+        return model.base.hex(), model.outer.parameters
+
     def _averager(self, resources: Resources, model: Holder) -> Averager:
         averager = Averager(
             self._context.me,
@@ -346,10 +349,10 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         if core.finished:
             return _COMPLETE if self._peer.finished else "the final evaluation and checkpoint"
         if core.starting:
-            return "a member's outer parameters"
+            return "the current model from another member"
         if core.waits_for_peers:
             return f"{core.waits_for_peers} more peers before starting"
-        return "the mean of a round" if core.waiting_for_mean else None
+        return "the other members' updates" if core.waiting_for_mean else None
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()

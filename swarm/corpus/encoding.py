@@ -5,7 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
@@ -45,12 +45,21 @@ class ByteEncoder:
         return [array("B", example.text.encode() + end)]
 
 
+class Vocabulary(NamedTuple):
+    """What `TokenEncoder` needs to know of a model that belongs to no run."""
+
+    folder: str
+    vocabulary: int
+
+
 class TokenEncoder:
     """For a Hugging Face model and its `transformers` tokenizer."""
 
     typecode = "i"
 
-    def __init__(self, model: HuggingFaceSpec, tokenizer: Any, chat: ChatFormat | None) -> None:
+    def __init__(
+        self, model: HuggingFaceSpec | Vocabulary, tokenizer: Any, chat: ChatFormat | None
+    ) -> None:
         self.start = start_tokens(tokenizer)
         self._backend = TokenizerProcess(tokenizer.backend_tokenizer)
         self._vocabulary = model.vocabulary

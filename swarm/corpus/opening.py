@@ -21,6 +21,7 @@ from murmura.protocols.run import (
 )
 from murmura.swarm.chat.render import UnsupportedError
 from murmura.swarm.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
+from murmura.swarm.corpus.origins import Origins
 from murmura.swarm.corpus.own import open_own
 from murmura.swarm.corpus.samplers import Batching, sampler_of
 from murmura.swarm.corpus.source import run_records
@@ -43,18 +44,20 @@ def open_text(
     path: str = "",
     kept_in: Path | None = None,
     memory_max_bytes: int | None = None,
+    origins: Origins | None = None,
 ) -> RunText:
     """Read and verify the run's text. Raises DataError.
 
     Args:
       path: where the text is, if not where the run file says.
       kept_in: this run's own directory, which caches the tokens for the next start.
+      origins: receives the files and lines of a corpus, which is then not read from the cache.
     """
     data, model = run.data, run.model
     assert isinstance(data, TextSpec | OwnDataSpec)
     if not isinstance(model, HuggingFaceSpec):
         if isinstance(data, ExamplesSpec | OwnDataSpec):
-            return _open_corpus(run, ByteEncoder(), path, kept_in)
+            return _open_corpus(run, ByteEncoder(), path, kept_in, origins)
         return read_run_text(data, path=path, memory_max_bytes=memory_max_bytes).data
     from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
     from murmura.swarm.huggingface.targets import check_targets
@@ -62,7 +65,7 @@ def open_text(
     if isinstance(data, ExamplesSpec | OwnDataSpec):
         tokenizer = load_tokenizer(check_model(model))
         check_targets(model)
-        return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in)
+        return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in, origins)
     return open_tokens(model, data, path=path, kept_in=kept_in)
 
 
@@ -86,13 +89,18 @@ def token_count(text: RunText) -> int:
     return len(text.tokens if isinstance(text, Corpus) else text)
 
 
-def _open_corpus(run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None) -> Corpus:
+def _open_corpus(
+    run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None, origins: Origins | None
+) -> Corpus:
     data, context = run.data, getattr(run.model, "context", 1)
     if isinstance(data, OwnDataSpec):
-        return open_own(replace(data, pattern=path or data.pattern), encoder, context, kept_in)
+        data = replace(data, pattern=path or data.pattern)
+        return open_own(
+            data, encoder, context, kept_in, holds_out=not run.teaches_facts, origins=origins
+        )
     assert isinstance(data, ExamplesSpec)
     try:
-        store = _open_store(data, encoder, path, kept_in, _cache_name(run, data))
+        store = _open_store(data, encoder, path, kept_in, _cache_name(run, data), origins)
     except OSError as error:
         raise DataError(f"cannot store the run's tokens: {error.strerror or error}") from error
     corpus = split_store(
@@ -103,7 +111,7 @@ def _open_corpus(run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None
         seed=run.seed,
         stable=data.split,
     )
-    if run.training.evaluate_every and not len(corpus.validation):
+    if run.validates and not len(corpus.validation):
         raise DataError(
             "the run has no validation data: raise data.held_out, or set training.evaluate_every = 0"
         )
@@ -120,11 +128,16 @@ def _cache_name(run: RunSpec, data: ExamplesSpec) -> str:
 
 
 def _open_store(
-    data: ExamplesSpec, encoder: Encoder, path: str, kept_in: Path | None, name: str
+    data: ExamplesSpec,
+    encoder: Encoder,
+    path: str,
+    kept_in: Path | None,
+    name: str,
+    origins: Origins | None,
 ) -> Store:
-    if kept_in is None:
+    if kept_in is None or origins is not None:
         with tempfile.TemporaryFile() as temporary:
-            _tokenize(data, encoder, path, temporary)
+            _tokenize(data, encoder, path, temporary, origins)
             return Store(temporary, encoder.typecode)
     cache = kept_in / name
     if not cache.exists():
@@ -138,8 +151,10 @@ def _open_store(
         return Store(file, encoder.typecode)
 
 
-def _tokenize(data: ExamplesSpec, encoder: Encoder, path: str, file: IO[bytes]) -> None:
-    writer, skip = StoreWriter(file), set(data.skip)
+def _tokenize(
+    data: ExamplesSpec, encoder: Encoder, path: str, file: IO[bytes], origins: Origins | None = None
+) -> None:
+    writer, skip = StoreWriter(file, origins), set(data.skip)
     for index, record in enumerate(run_records(data, path)):
         if index not in skip:
             with suppress(UnsupportedError):  # `murmura new` has reported these

@@ -19,6 +19,7 @@ from murmura.protocols.run.data import OwnDataSpec, SplitSpec
 from murmura.protocols.schema import Fraction, SchemaError, decode, encode
 from murmura.swarm.corpus.checking import Checker
 from murmura.swarm.corpus.encoding import Encoder
+from murmura.swarm.corpus.origins import Origins
 from murmura.swarm.corpus.split import Corpus, choose_split, split_store, validation_share
 from murmura.swarm.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DATA_SETTING, DataError
@@ -38,18 +39,30 @@ class _StoredSplit:
     stable: SplitSpec
 
 
-def open_own(data: OwnDataSpec, encoder: Encoder, context: int, folder: Path | None) -> Corpus:
+def open_own(
+    data: OwnDataSpec,
+    encoder: Encoder,
+    context: int,
+    folder: Path | None,
+    *,
+    holds_out: bool = True,
+    origins: Origins | None = None,
+) -> Corpus:
     """Tokenize and split the files at `data.pattern`. Raises DataError.
 
     Args:
       folder: the run's, which keeps the validation split for later starts.
+      holds_out: sample validation data, unless the files have such a split.
     """
     if not data.pattern:
         raise DataError(f"each member of this run brings its own data: point {DATA_SETTING} at it")
     report = Report()
     try:
-        store = _tokenize(data, encoder, context, report, folder)
-        corpus = _split(store, encoder.start, context, data.held_out, folder)
+        store = tokenize_files(data, encoder, context, report, folder, origins)
+        if holds_out:
+            corpus = _split(store, encoder.start, context, data.held_out, folder)
+        else:
+            corpus = split_store(store, start=encoder.start, context=context, held_out=0.0, seed=0)
     except DataError as error:
         omissions = [line for line in report.omissions() if line not in str(error)]
         raise DataError(_for_member(". ".join([str(error), *omissions]))) from error
@@ -68,12 +81,18 @@ def record_validation(corpus: Corpus, folder: Path) -> bool:
     return has_changed
 
 
-def _tokenize(
-    data: OwnDataSpec, encoder: Encoder, context: int, report: Report, folder: Path | None
+def tokenize_files(
+    data: OwnDataSpec,
+    encoder: Encoder,
+    context: int,
+    report: Report,
+    folder: Path | None = None,
+    origins: Origins | None = None,
 ) -> Store:
+    """Tokenize into a temporary file in `folder`, and fill the report. Raises DataError, OSError."""
     checker = Checker(encoder, data.chat, context, report)
     with tempfile.TemporaryFile(dir=folder) as file:
-        writer = StoreWriter(file)
+        writer = StoreWriter(file, origins)
         for index, record in enumerate(read_records(data.pattern, data, report)):
             if data.chat is None and isinstance(record.example, Conversation):
                 report.skip("a conversation, but this run takes only documents,", record.source)

@@ -13,6 +13,7 @@ from array import array
 from collections.abc import Iterator, Sequence
 from typing import IO, Final, NamedTuple
 
+from murmura.swarm.corpus.origins import Origins
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.datasets.example import Conversation, Passage, Record
 
@@ -35,8 +36,9 @@ def key_of(content: bytes | memoryview) -> int:
 
 
 class StoreWriter:
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes], origins: Origins | None = None) -> None:
         self._file = file
+        self._origins = origins
         self._digest = hashlib.sha256()
         self._entries = bytearray()
         self._start = self._end = 0
@@ -45,6 +47,8 @@ class StoreWriter:
         """Append the token sequences of one record. The passages of a document form one entry."""
         example = record.example
         key = 0 if isinstance(example, Passage) else _conversation_key(example)
+        if self._origins is not None and sequences:
+            self._origins.add(self._end, record.source)
         for tokens in sequences:
             self._write(tokens.tobytes())
             self._end += len(tokens)

@@ -16,10 +16,12 @@ from typing import IO, Any, Final
 
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run.training import Goal
 from murmura.swarm.chat.derive import derive_format, mismatch
 from murmura.swarm.chat.probes import TOOL_CALL
 from murmura.swarm.corpus.checking import Checker
 from murmura.swarm.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
+from murmura.swarm.corpus.goal import GoalGuess
 from murmura.swarm.corpus.split import (
     Corpus,
     choose_split,
@@ -54,6 +56,7 @@ class Survey:
     corpus: Corpus
     tokenizer: Any
     """None for a model that reads bytes."""
+    teach: Goal = "skill"
 
 
 def survey(
@@ -65,6 +68,7 @@ def survey(
     held_out: float | None = None,
     chat_template: bool = True,
     keep_split: bool = False,
+    teach: Goal | None = "skill",
 ) -> Survey:
     """Complete the `[data]` table that `options` begins, and fill the report. Raises DataError, OSError.
 
@@ -73,6 +77,7 @@ def survey(
       held_out: the validation share; None chooses it from the size of the dataset.
       chat_template: False joins prompts and answers without any markup.
       keep_split: `options` is an existing run's, whose split must not change.
+      teach: None guesses it. By default, a run that teaches facts holds out nothing.
     """
     tokenizer = None if model is None else load_tokenizer(Path(model.folder))
     with (
@@ -89,16 +94,20 @@ def survey(
         checker = Checker(
             encoder, data.chat, limits.conversation, report, partial(mismatch, tokenizer)
         )
-        writer = StoreWriter(tokens)
+        writer, guess = StoreWriter(tokens), GoalGuess()
         for index, record in enumerate(spool):
             writer.add(record, checker.encode(index, record))
+            guess.add(record)
         digest = writer.finish()
         store = Store(tokens, encoder.typecode)
     checker.require_majority()
     context = limits.text if model is None else _context(store, len(encoder.start), limits)
 
     cutting: dict[str, Any] = {"start": encoder.start, "context": context}
-    if held_out is None:
+    teach = teach or guess.goal
+    if held_out is None and teach == "facts":
+        held_out = 0.0
+    elif held_out is None:
         count = len(split_store(store, **cutting, held_out=0.0, seed=0).training)
         held_out = validation_share(count, data.held_out) if count >= _VALIDATED_FROM else 0.0
     stable = data.split if keep_split else choose_split(store, **cutting, held_out=held_out)
@@ -112,7 +121,7 @@ def survey(
         skip=tuple(checker.skip),
         tokens_sha256=digest if model else "",
     )
-    return Survey(data, context, corpus, tokenizer)
+    return Survey(data, context, corpus, tokenizer, teach)
 
 
 def format_for_members(found: Survey) -> ChatFormat | None:

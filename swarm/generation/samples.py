@@ -1,4 +1,4 @@
-"""Generate the sample that `murmura status` shows, through the stages."""
+"""Generate the samples and the final score that `murmura status` shows, through the stages."""
 
 from __future__ import annotations
 
@@ -11,19 +11,26 @@ from typing import Any, Final
 import trio
 from torch import Tensor
 
+from murmura.protocols.answers import Answers
 from murmura.protocols.generation.route import GenerationError
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
+from murmura.swarm.answers.asking import ask_in_turn
+from murmura.swarm.answers.sampled import deadline_after, sampled_answers
 from murmura.swarm.corpus.opening import RunText
+from murmura.swarm.corpus.split import Corpus
 from murmura.swarm.generation.client import GenerationClient
+from murmura.swarm.huggingface.chat import format_of
+from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.language_model import language_model
 from murmura.swarm.inference.byte_model import byte_model
 from murmura.swarm.inference.completion import continue_text
 from murmura.swarm.inference.model import SlidingSession
 from murmura.swarm.inference.sampling import Sampling
-from murmura.swarm.learner.preview import chat_format_of, prompt_of
+from murmura.swarm.learner.preview import chat_format_of, prompt_of, taught_part
 from murmura.swarm.learner.sample import write_sample
 
 log = logging.getLogger(__name__)
@@ -43,6 +50,7 @@ class Samples:
 
     def __init__(self) -> None:
         self.latest: dict[str, Any] | None = None
+        self.latest_taught: dict[str, Any] | None = None
         self._due = trio.Event()
         self._next_s = 0.0
 
@@ -70,8 +78,10 @@ class Samples:
             try:
                 swarm = client.swarm()
                 writer.pinned = swarm.step == swarm.last_step
-                write = partial(write_sample, writer, writer.prompt, seconds_max=_SECONDS_MAX)
-                sample = await trio.to_thread.run_sync(write)
+                write = partial(
+                    write_sample, writer, seconds_max=_SECONDS_MAX / len(writer.prompts)
+                )
+                sample, *taught = [await trio.to_thread.run_sync(write, p) for p in writer.prompts]
             except GenerationError as error:
                 log.debug("no sample: %s", error)
                 await trio.sleep(retry_s)
@@ -79,9 +89,32 @@ class Samples:
             members = sum(map(len, swarm.replicas))
             self._next_s = began_s + (trio.current_time() - began_s) * members / _SHARE
             self.latest = {"step": swarm.step, **encode(sample)}
+            self.latest_taught = {"step": swarm.step, **encode(taught[0])} if taught else None
             log.info("sample: step=%d text=%s", swarm.step, shown(sample.text))
             return writer.pinned
         return False
+
+
+async def score_answers(
+    run: RunSpec, text: RunText, client: GenerationClient, training_s: float
+) -> Answers | None:
+    """Score the final model of a run on conversations. Raises GenerationError."""
+    deadline_s, chat = deadline_after(training_s), format_of(run.data)
+
+    def score() -> Answers | None:
+        assert isinstance(run.model, HuggingFaceSpec)
+        assert isinstance(text, Corpus)
+        assert isinstance(chat, ChatFormat)
+        session = partial(_ThreadSession, client, pinned=True)
+        model = language_model(Path(run.model.folder), session, chat)
+        assert isinstance(model.codec, TokenCodec)
+        return sampled_answers(
+            *(text, model.codec.tokenizer, chat, partial(ask_in_turn, model)),
+            step=run.training.steps,
+            deadline_s=deadline_s,
+        )
+
+    return await trio.to_thread.run_sync(score)
 
 
 class _StageWriter:
@@ -96,7 +129,9 @@ class _StageWriter:
             self._model = language_model(Path(model.folder), self._open, chat_format_of(run, text))
         else:
             self._model = byte_model(partial(SlidingSession, self._open, model.context))
-        self.prompt = prompt_of(run, text, getattr(self._model.codec, "tokenizer", None))
+        tokenizer = getattr(self._model.codec, "tokenizer", None)
+        parts = (text, taught_part(text))
+        self.prompts = [prompt_of(run, part, tokenizer) for part in parts if part is not None]
 
     def written(self, prompt: str, *, length: int, seed: int | None = None) -> Iterator[str]:
         return continue_text(self._model, prompt, Sampling(seed=seed), length=length)

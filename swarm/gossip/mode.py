@@ -97,6 +97,9 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             has_data=self._has_data,
         )
 
+    def _result(self, model: Models) -> tuple[str, Tensor]:
+        return f"after {self._averages} averages", model.learner.flat
+
     async def _stepped(self, resources: Resources) -> None:
         if self._model is not None:
             await self._own.offer(self._model.learner, self._averages, resources.compute)

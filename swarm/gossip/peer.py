@@ -283,7 +283,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         """On the compute thread."""
         learner = self._models.learner
         evaluation = learner.evaluate(writes=writes)
-        self._hooks.retain(Validation(learner.trained, evaluation.loss), learner.flat)
+        if evaluation.has_loss:
+            self._hooks.retain(Validation(learner.trained, evaluation.loss), learner.flat)
         return evaluation
 
     async def _adopt(self, vector: Tensor, trained: int) -> None:

@@ -22,7 +22,7 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.perturbation import Perturbation
-from murmura.swarm.learner.sample import Turns
+from murmura.swarm.learner.sample import Sample, Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
 
 _LATE_WARMUP_STEPS: Final = 8
@@ -228,9 +228,12 @@ class Learner:
         if not writes:
             return found
         last = self.trained >= self._run.training.steps
-        return replace(
-            found, sample=self._writing.take(lambda: self._task.write(module), last=last)
-        )
+        sample, taught = self._writing.take(self._write, last=last) or (None, None)
+        return replace(found, sample=sample, taught_sample=taught)
+
+    def _write(self) -> tuple[Sample | None, Sample | None]:
+        task, module = self._task, self.hosted.module
+        return task.write(module), task.write_taught(module) if isinstance(task, TextTask) else None
 
     @torch.no_grad()
     def evaluate_on(self, vector: Tensor, *, writes: bool = False) -> Evaluation:

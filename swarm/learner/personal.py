@@ -12,6 +12,7 @@ from torch import Tensor
 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
+from murmura.swarm.answers.questions import shuffled
 from murmura.swarm.corpus.opening import open_text
 from murmura.swarm.corpus.split import Corpus
 from murmura.swarm.hosting import spool
@@ -81,8 +82,11 @@ def _open_task(run: RunSpec, folder: Path) -> TextTask:
     """Early stopping needs a steadier loss than the run's short evaluations give."""
     corpus = open_text(run, kept_in=folder)
     assert isinstance(corpus, Corpus)
+    if run.teaches_facts:  # only the loss on the taught rows shows whether they are learned
+        corpus = replace(corpus, validation=shuffled(corpus.training))
     validation = replace(corpus, training=corpus.validation)
     samples = max(1, min(_EVALUATED_MAX, validation.pass_samples(getattr(run.model, "context", 1))))
     return TextTask(
-        replace(run, training=replace(run.training, evaluation_samples=samples)), corpus
+        replace(run, training=replace(run.training, evaluation_samples=samples, teach="skill")),
+        corpus,
     )

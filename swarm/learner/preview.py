@@ -1,9 +1,10 @@
-"""Let a model in training continue a prompt from the validation data."""
+"""Let a model in training continue a prompt from the validation data, or answer a taught row."""
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
@@ -40,7 +41,9 @@ _PROMPT_TOKENS: Final = 80
 """Some words, even if a token is a byte."""
 
 
-def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
+def preview(
+    run: RunSpec, text: RunText, module: nn.Module, *, seconds_max: float | None = None
+) -> Sample:
     """The module must be in evaluation mode."""
     model = run.model
     assert isinstance(model, LayeredModelSpec)
@@ -49,7 +52,15 @@ def preview(run: RunSpec, text: RunText, module: nn.Module) -> Sample:
     from murmura.swarm.huggingface.text_model import writer_of
 
     writer = writer_of(cast("CausalLm", module), Path(model.folder), chat=chat_format_of(run, text))
-    return write_sample(writer, prompt_of(run, text, writer.tokenizer))
+    return write_sample(writer, prompt_of(run, text, writer.tokenizer), seconds_max=seconds_max)
+
+
+def taught_part(text: RunText) -> Corpus | None:
+    """Return the training conversations for a second sample, unless the first is of those already."""
+    if not isinstance(text, Corpus) or not len(text.validation):
+        return None
+    taught = text.training[~text.training["is_text"]]
+    return replace(text, training=taught, validation=taught[:0]) if len(taught) else None
 
 
 def chat_format_of(run: RunSpec, text: RunText) -> ChatFormat | TurnsSpec | None:
@@ -70,7 +81,7 @@ def prompt_of(run: RunSpec, text: RunText, tokenizer: Tokenizer | None = None) -
     if (chat := chat_format_of(run, text)) is None:
         return beginning(tokenizer.decode([token for token in start if token >= 0]))
     prompt = tokenizer.decode(_first_prompt(tokens), skip_special_tokens=False)
-    return question_in(prompt, chat) if isinstance(chat, TurnsSpec) else _question(prompt, chat)
+    return question_in(prompt, chat) if isinstance(chat, TurnsSpec) else last_question(prompt, chat)
 
 
 def _validation_tokens(text: RunText, data: DataSpec) -> tuple[Sequence[int], bool]:
@@ -91,7 +102,7 @@ def _first_prompt(tokens: Sequence[int]) -> list[int]:
     return [~token for token in itertools.takewhile(lambda token: token < 0, after_answer)]
 
 
-def _question(prompt: str, chat: ChatFormat) -> str:
+def last_question(prompt: str, chat: ChatFormat) -> str:
     """Remove the markup around the last user message of a rendered prompt."""
     before, _, after = render_prompt(chat, [Message("user", "\0")]).partition("\0")
     prompt = prompt.rstrip().removesuffix(after.rstrip())

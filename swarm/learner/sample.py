@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 LENGTH_BYTES: Final = 160
 SECONDS_MAX: Final = 5.0
@@ -16,13 +16,15 @@ _PROMPT_MAX: Final = 48
 _SEED: Final = 0
 """Fixed, so that samples differ only by what the model has learned."""
 
+T = TypeVar("T")
+
 
 @dataclass(frozen=True, slots=True)
 class Sample:
     """Generated text. It is untrusted, and must be displayed as plain text."""
 
     prompt: str
-    """The prompt, from the validation data."""
+    """The prompt, from the run's data."""
     text: str
 
 
@@ -32,7 +34,7 @@ class Turns:
     def __init__(self) -> None:
         self._next_s = 0.0
 
-    def take(self, write: Callable[[], Sample | None], *, last: bool) -> Sample | None:
+    def take(self, write: Callable[[], T], *, last: bool) -> T | None:
         """Generate a sample if one is due.
 
         Args:

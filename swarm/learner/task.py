@@ -47,8 +47,8 @@ from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
-from murmura.swarm.learner.preview import preview
-from murmura.swarm.learner.sample import Sample
+from murmura.swarm.learner.preview import preview, taught_part
+from murmura.swarm.learner.sample import SECONDS_MAX, Sample
 from murmura.swarm.models.classifier import SampleShape
 from murmura.swarm.models.classifier_sizes import classifier_sizes
 from murmura.swarm.models.footprint import microbatch_tokens
@@ -74,11 +74,19 @@ class Evaluation:
     """Percent; None where the model does not classify."""
     sample: Sample | None = None
     """A text sample, if one was generated."""
+    taught_sample: Sample | None = None
+    """The answer to a training row, if `sample` is of a held-out one."""
+    has_loss: bool = True
+    """False in a run that teaches facts, whose evaluations only generate samples."""
+
+    @property
+    def measured_loss(self) -> float | None:
+        return self.loss if self.has_loss else None
 
     @property
     def problem(self) -> str:
         """The message for the operator if the model is unusable, or an empty string."""
-        finite = math.isfinite(self.loss)
+        finite = not self.has_loss or math.isfinite(self.loss)
         return "" if finite else f"the model has diverged: its validation loss is {self.loss}"
 
 
@@ -262,6 +270,7 @@ class TextTask:
         self._run = run
         self._spec = run.model
         self.text = text
+        self._taught = None if text is None else taught_part(text)
         self._dataset = self._drawn_by(b"")
 
     @property
@@ -311,6 +320,8 @@ class TextTask:
 
     @torch.no_grad()
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
+        if self._run.teaches_facts:
+            return Evaluation(math.nan, None, has_loss=False)
         device = device_of(module)
         module.eval()
         try:
@@ -321,11 +332,19 @@ class TextTask:
         return Evaluation(sum(loss * n for loss, n in losses) / sum(n for _, n in losses), None)
 
     def write(self, module: nn.Module) -> Sample | None:
-        if self.text is None:
+        return self._preview(self.text, module)
+
+    def write_taught(self, module: nn.Module) -> Sample | None:
+        """Answer a training row, in a run on conversations whose other sample is of a held-out one."""
+        return self._preview(self._taught, module)
+
+    def _preview(self, text: RunText | None, module: nn.Module) -> Sample | None:
+        if text is None:
             return None
         module.eval()
         try:
-            return preview(self._run, self.text, module)
+            seconds_max = None if self._taught is None else SECONDS_MAX / 2
+            return preview(self._run, text, module, seconds_max=seconds_max)
         except (DataError, UnsupportedError) as error:  # training does not depend on a sample
             log.warning("no sample: %s", error)
             return None

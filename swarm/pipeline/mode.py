@@ -23,13 +23,15 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.schema import encode
+from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.corpus.opening import open_text
 from murmura.swarm.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.generation.client import GenerationClient
-from murmura.swarm.generation.samples import Samples
+from murmura.swarm.generation.samples import Samples, score_answers
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext, StageMissingError
+from murmura.swarm.mode_info import merge_of
 from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
 from murmura.swarm.pipeline.data import microbatches_over
 from murmura.swarm.pipeline.export import export_best, export_run
@@ -105,8 +107,13 @@ class PipelineMode:
         """The run's last step is committed."""
         self._held_out: float | None = None
         self._final = FinalValidation(wanted=False)
+        self._score = FinalScore(
+            context.run, context.folder, lambda: "" if self._complete else None
+        )
         self._step_s: float | None = None
         self._seconds_per_step: float | None = None
+        self._steps_s = 0.0
+        """The time of the steps that this node has seen."""
         self._journal_problem = ""
         self._journal = Journal(context.folder / JOURNAL)
         self._begun = False
@@ -159,6 +166,7 @@ class PipelineMode:
             given_up=self._given_up,
         )
         self._final = FinalValidation(wanted=node_options.train and self._spec.evaluate_every > 0)
+        self._score.wanted = node_options.train and self._run.has_conversations
         rng = random.Random(context.rng.getrandbits(64))
         async with (
             open_peer(
@@ -254,9 +262,11 @@ class PipelineMode:
             role=f"stage {member.stage}" if member is not None else role,
             step=self._last.step if self._last is not None else None,
             steps=self._spec.steps,
-            finished=self._complete and not self._final.pending and not diverged,
+            finished=self._complete
+            and not (self._final.pending or self._score.pending or diverged),
             loss=self._last_step.loss if self._last_step is not None else None,
             held_out_loss=self._held_out if self._final.loss is None else self._final.loss,
+            answers=self._score.answers,
             samples_per_second=self._samples_per_second(),
             peers=len(ledger.view) if ledger is not None else 0,
             waiting_for=self._waiting_for(ledger) if ledger is not None else None,
@@ -287,6 +297,7 @@ class PipelineMode:
             "journal_problem": self._journal_problem or None,
             "history_given_up": self._gave_up or None,
             "sample": self._samples.latest,
+            "taught_sample": self._samples.latest_taught,
         }
         if self._generation is not None:
             status |= self._generation.server.status()
@@ -341,7 +352,7 @@ class PipelineMode:
         peer, resources = self._peer, self._resources
         if peer is None or resources is None:
             raise ExportRefusedError("this node has not started training yet")
-        merge, dtype = bool(options.get("merged")), str(options.get("dtype", ""))
+        merge, dtype = merge_of(options), str(options.get("dtype", ""))
         try:
             if options.get("best"):
                 store = self._context.keeper.best
@@ -485,7 +496,7 @@ class PipelineMode:
             )
         except DataError as error:
             self._data_problem = str(error)
-            self._final.pending = False
+            self._final.pending = self._score.wanted = False
             log.error("not training: %s", error)
             return
         if isinstance(dataset, ExampleSampler):
@@ -493,6 +504,9 @@ class PipelineMode:
         peer.train_on(dataset)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._samples.run, self._run, text, client)
+            nursery.start_soon(
+                self._score.run, lambda: score_answers(self._run, text, client, self._steps_s)
+            )
             await self._final.run(peer, self._context.rng, self._context.keeper)
 
     def _syncing(self, reason: str) -> None:
@@ -524,6 +538,7 @@ class PipelineMode:
             now_s = trio.current_time()
             if self._step_s is not None:
                 seconds = now_s - self._step_s
+                self._steps_s += seconds
                 before = self._seconds_per_step
                 self._seconds_per_step = seconds if before is None else 0.8 * before + 0.2 * seconds
             self._step_s = now_s
@@ -533,9 +548,16 @@ class PipelineMode:
             self._steps_lately.pop(record.step - _STEPS_LATELY, None)
             if record.held_out_loss is not None:
                 self._held_out = record.held_out_loss
+            if self._is_sample_due(record):
                 self._samples.request(last=False)
         self._record_validation(record)
         self._write_down(record)
+
+    def _is_sample_due(self, record: Record) -> bool:
+        every = self._run.training.evaluate_every
+        if self._run.teaches_facts:
+            return bool(every) and record.step % every == 0
+        return record.held_out_loss is not None
 
     def _credit(self, record: Record) -> None:
         """A microbatch's samples are divided equally among the stages that computed it."""

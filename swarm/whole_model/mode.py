@@ -16,6 +16,7 @@ import msgpack
 import trio
 from torch import Tensor
 
+from murmura.protocols.answers import Answers
 from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
@@ -24,11 +25,13 @@ from murmura.protocols.run import OwnDataSpec, TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
+from murmura.swarm.answers.final import FinalScore
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.spool import SpooledTensors
+from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.saving import describe, save_model
@@ -42,6 +45,7 @@ from murmura.swarm.learner.task import (
     task_without_data,
 )
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.mode_info import merge_of
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
@@ -81,6 +85,7 @@ class Peer(Protocol):
     def wire(self) -> dict[str, Endpoint]: ...
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None: ...
     def drain(self) -> None: ...
+    async def on_model(self, fn: Callable[..., Any], *args: Any) -> Any: ...
 
 
 ModelT = TypeVar("ModelT", bound=HasLearner)
@@ -128,7 +133,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._pace = Pace(context.run.training.batch)
         self._evaluation: Evaluation | None = None
         self._sample: dict[str, Any] | None = None
+        self._taught_sample: dict[str, Any] | None = None
         """What the model wrote last, and at which step."""
+        self._task: Task | None = None
+        self._score = FinalScore(context.run, context.folder, self._final_model)
         self._initial: InitialState | None = None
         """What a run with `[start]` begins from, as far as it is here."""
 
@@ -148,6 +156,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     def _waiting_for(self) -> str | None:
         raise NotImplementedError
+
+    def _result(self, model: ModelT) -> tuple[str, Tensor]:
+        """Return a name for a finished peer's model, and its parameters (n,)."""
+        return "", model.learner.flat
 
     def _build_learner(
         self, task: Task, batches: Batches, seed: int, wanted: str, room_bytes: int | None = None
@@ -196,6 +208,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 await nursery.start(self._peer.run)
                 self._context.life.has_state(self.name, "has loaded the model")
                 self._tell_contacts()
+                self._score.wanted &= self._has_data
+                nursery.start_soon(self._score.run, self._score_answers)
                 task_status.started()
                 while not self._step:  # the first one waits for members
                     self._presence.look_now()
@@ -225,7 +239,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             return True
         self._context.life.needs_state(self.name, "reading the data")
         try:
-            task = await self._open_task()
+            task = self._task = await self._open_task()
             share = self._share = DataShare(self._context.me, self._presence, task)
             if not founds:
                 with trio.move_on_after(_FIRST_LOOK_S):
@@ -233,7 +247,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._claim()
             self._context.life.needs_state(self.name, "loading the model")
             self._model = await self._open_model(task, share.batches(), resources)
-            if self._run.training.evaluate_every and self._step == self._run.first_step:
+            if self._run.validates and self._step == self._run.first_step:
                 self._context.life.needs_state(self.name, "evaluating the initial model")
                 learner = self._model.learner
                 self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
@@ -372,9 +386,27 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._evaluation = evaluation
         if evaluation.sample is not None:
             self._sample = {"step": self._step, **encode(evaluation.sample)}
+            taught = evaluation.taught_sample
+            self._taught_sample = {"step": self._step, **encode(taught)} if taught else None
             # Logs are often collected elsewhere.
             text = "(private)" if self._run.has_own_data else shown(evaluation.sample.text)
-            log.info("sample: step=%s loss=%.4g text=%s", self._step, evaluation.loss, text)
+            loss = f" loss={evaluation.loss:.4g}" if evaluation.has_loss else ""
+            log.info("sample: step=%s%s text=%s", self._step, loss, text)
+
+    def _final_model(self) -> str | None:
+        if self._model is None or self._peer is None or not self._peer.finished:
+            return None
+        return self._result(self._model)[0]
+
+    async def _score_answers(self) -> Answers | None:
+        peer, model = self._peer, self._model
+        if peer is None or model is None or not isinstance(self._task, TextTask):
+            return None
+        answers: Answers | None = await peer.on_model(
+            *(score_answers, self._run, self._task.text, model.learner.hosted),
+            *(self._result(model)[1], model.training_seconds),
+        )
+        return answers
 
     def progress(self) -> Progress:
         start = self._initial.problem if self._initial is not None else ""
@@ -394,9 +426,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             role="trains" if self._peer is not None and not self._problem else "",
             step=self._step,
             steps=self._run.training.steps,
-            finished=finished,
+            finished=finished and not self._score.pending,
             loss=self._pace.loss,
-            held_out_loss=self._evaluation.loss if self._evaluation else None,
+            held_out_loss=self._evaluation.measured_loss if self._evaluation else None,
+            answers=self._score.answers,
             samples_per_second=self._pace.samples_per_second,
             peers=len(self._claims) + 1,
             waiting_for=HALTED if halted else self._waiting_for(),
@@ -409,6 +442,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             "device": str(self._model.learner.flat.device) if self._model is not None else None,
             "accuracy": self._evaluation.accuracy if self._evaluation else None,
             "sample": self._sample,
+            "taught_sample": self._taught_sample if self._sample else None,
             "partition": self._share.partition if self._share is not None else None,
             "data_problem": self._problem or None,
             **({"own_data": self._data_report} if self._data_report else {}),
@@ -434,7 +468,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     ) -> dict[str, Any]:
         """Write a model for `murmura export`; `tensors` is called in a thread."""
         about = describe(self._run, step) | about
-        merge, dtype = bool(options.get("merged")), str(options.get("dtype", ""))
+        merge, dtype = merge_of(options), str(options.get("dtype", ""))
         size_bytes = await trio.to_thread.run_sync(
             lambda: save_model(path, self._run, tensors(), about, merge=merge, dtype=dtype)
         )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import math
+from typing import Final
 
 import trio
 
@@ -13,6 +15,8 @@ from murmura.swarm.learner.task import Task, TextTask
 from murmura.swarm.mode import RunContext
 
 log = logging.getLogger(__name__)
+
+_FACT_PASSES_MIN: Final = 15
 
 
 async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
@@ -27,6 +31,13 @@ async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
         f" {corpus.validation['length'].sum():,} for validation;"
         f" {quota.samples / quota.sequences:.3g} passes in the whole run",
     ]
+    wanted = int(min(_FACT_PASSES_MIN, quota.passes_max) * quota.sequences)
+    if context.run.teaches_facts and quota.samples < wanted:
+        steps = math.ceil((wanted - quota.samples) / quota.training.batch)
+        report.append(
+            "That may be too few to learn your facts, because you have more data than the run was"
+            f" made for: its owner can lengthen it with `murmura amend --steps +{steps}`"
+        )
     try:
         has_changed = await trio.to_thread.run_sync(record_validation, corpus, context.folder)
     except OSError as error:

@@ -15,10 +15,10 @@ SECTION = "Fine-tune a Hugging Face model"
 
 @pytest.mark.parametrize("split", [False, True], ids=["collective", "pipeline"])
 def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, split):
-    new, start, invite, join, export, checkpoints, export_best = commands("README.md", SECTION)
+    new, start, invite, join, export, evaluate = commands("README.md", SECTION)
     founder, joiner = machines
     faq, base = write_faq(founder), write_chat_model(founder)
-    created = founder.attempt(f"{new} --stages 2" if split else new)
+    created = founder.attempt(f"{new} --teach skill" + " --stages 2" * split)
     assert created.returncode == 0, created.stderr
     check_report(created.stderr)
     run_file = edit_run_file(founder, steps=35, peers_to_start=2)
@@ -29,6 +29,10 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     reported = finish(first, second)
     status = joiner.training()
     joiner.run(export)
+    if not split:
+        assert re.search(
+            r"taught rows .* of 3 right.*\nheld-out rows", joiner.run(f"{evaluate} --limit 3")
+        )
     live = (joiner.home / "tuned").rename(joiner.home / "live")
     stop(first, second)
 
@@ -45,9 +49,9 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     assert status["initial_held_out_loss"] == pytest.approx(untuned, abs=1e-3)
     assert reported < untuned - 0.05
 
-    joiner.run(export_best + also)
+    joiner.run(f"murmura export best/ --best{also}")
     best = answer_loss(joiner.home / "best", run_file, faq)
-    listed = re.search(r"validation loss (\S+)  best", joiner.run(checkpoints))
+    listed = re.search(r"validation loss (\S+)  best", joiner.run("murmura checkpoints list"))
     assert float(listed[1]) == pytest.approx(best, abs=1e-3)
     assert status["best_held_out_loss"] == pytest.approx(best, abs=1e-3)
     assert best <= reported + 1e-3

@@ -17,10 +17,11 @@ from murmura.node.errors import NodeError
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.clock import unix_s
+from murmura.node.host.paths import KEPT_RUN
 from murmura.node.modes import info_of
 from murmura.node.run import model_store
 from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
-from murmura.node.run.export_options import check_options
+from murmura.node.run.export_options import NEWEST_IS_BEST, check_options
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
 from murmura.protocols.errors import RemoteProtocolError
@@ -29,7 +30,8 @@ from murmura.protocols.run import RunSpec, StartSpec, run_from_canonical_bytes_u
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown
 from murmura.protocols.validation import Validation, ValidationHistory
-from murmura.swarm.mode_info import EXPORT_DTYPES
+from murmura.swarm.answers.stored import stored_answers
+from murmura.swarm.mode_info import EXPORT_DTYPES, Merge
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.state.checkpoint import (
@@ -85,6 +87,13 @@ dtype_option = click.option(
 )
 merged_option = click.option(
     "--merged", is_flag=True, help="For LoRA runs: merge the adapters into the base model."
+)
+original_option = click.option(
+    "--original-weights",
+    "original",
+    is_flag=True,
+    help="For QLoRA runs: merge into the base model's published weights, instead of the quantized"
+    " ones that were trained and validated. Implies --merged.",
 )
 
 
@@ -222,6 +231,7 @@ def verify_command(
 @click.option("--abandoned", is_flag=True, help="Write a model that this node had to leave behind.")
 @best_option
 @merged_option
+@original_option
 @dtype_option
 @also_option
 @json_option
@@ -234,6 +244,7 @@ def export_command(
     abandoned: bool,
     best: bool,
     merged: bool,
+    original: bool,
     dtype: str | None,
     folders: tuple[Path, ...],
     as_json: bool,
@@ -261,8 +272,9 @@ def export_command(
             f"step {step} is work that this node has left behind",
             f"`murmura checkpoints export PATH --abandoned --step {step}` writes it",
         )
+    merge: Merge = "original" if original else merged
     facts = _export(
-        path, runs, step, merge=merged, best=best, dtype=dtype or "", abandoned=abandoned
+        path, runs, step, merge=merge, best=best, dtype=dtype or "", abandoned=abandoned
     )
     if as_json:
         print_json({"schema_version": 1, **facts})
@@ -284,20 +296,50 @@ def _abandoned_step(left: Sequence[int], step: int | None) -> int:
 def export_last_run(
     path: Path,
     *,
-    merge: bool,
+    merge: Merge,
     state_dir: str | None,
     runtime_dir: str | None,
     config_file: str | None,
     also: Sequence[Path] = (),
     best: bool = False,
     dtype: str = "",
+    step: int | None = None,
 ) -> dict[str, Any] | None:
-    """Export the last run of a stopped node, or return None if it has no checkpoint. Raises NodeError."""
+    """Export the last run from its checkpoints, or return None if it has none. Raises NodeError."""
     last = last_run_of(paths_of(state_dir, runtime_dir, config_file))
     runs = [r for r in _runs(state_dir, runtime_dir, config_file, also=also) if r.run_id == last]
     if not any(run.checkpoints or run.best for run in runs):
         return None
-    return _export(path, runs, None, merge=merge, best=best, dtype=dtype, final=True)
+    return _export(path, runs, step, merge=merge, best=best, dtype=dtype, final=step is None)
+
+
+def state_dir_of(file: Path) -> Path | None:
+    """Return the state directory of a file among a run's checkpoints, or None for any other path."""
+    runs = next((folder for folder in file.resolve().parents if folder.name == "runs"), None)
+    if runs is None or not file.is_file():
+        return None
+    folder = runs / file.resolve().relative_to(runs).parts[0]
+    return runs.parent if (folder / KEPT_RUN).exists() else None
+
+
+def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
+    """Export the model that one checkpoint belongs to, by its file or manifest. Raises NodeError."""
+    stem = file.resolve().with_suffix("")
+    for run in _runs(str(state_dir), None, None):
+        alone = replace(run, checkpoints=[], best={}, history=ValidationHistory())
+        for found in (run.checkpoints, run.abandoned, list(run.best.values())):
+            step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
+            if step is None:
+                continue
+            if best := {
+                p: c for p, c in run.best.items() if c in found and p.validation.step == step
+            }:
+                return _export(
+                    path, [replace(alone, best=best)], None, merge=False, best=True, dtype=""
+                )
+            alone = replace(alone, checkpoints=found)
+            return _export(path, [alone], step, merge=False, best=False, dtype="")
+    raise NodeError(f"{file} is not an intact checkpoint", "`murmura checkpoints list` shows them")
 
 
 def _export(
@@ -305,7 +347,7 @@ def _export(
     runs: list[_RunHere],
     step: int | None,
     *,
-    merge: bool,
+    merge: Merge,
     best: bool,
     dtype: str,
     final: bool = False,
@@ -337,6 +379,9 @@ def _export(
             " new run with a lower learning rate or with gradient clipping",
             err=True,
         )
+    if best and spec.teaches_facts:
+        click.echo(NEWEST_IS_BEST, err=True)
+        best = False
     if best:
         check_options(spec.mode, ["best"])
         retained = {part: c for run in reversed(runs) for part, c in run.best.items()}
@@ -356,7 +401,9 @@ def _export(
     credited = (
         () if abandoned else read_ledger(runs[0].folder).entries
     )  # those of the surviving lineage
-    warnings += write_credits(path, spec, facts["step"], credited)
+    is_scored = not (best or abandoned or merge == "original")
+    answers = stored_answers(runs[0].folder, spec, facts["step"]) if is_scored else None
+    warnings += write_credits(path, spec, facts["step"], credited, answers)
     store = _amendments(runs[0].folder, spec.run_id)
     if store is not None and store.newest().phases != store.active().phases:
         warnings.append("this model is from before the last amendment, which `murmura run` applies")

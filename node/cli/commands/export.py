@@ -14,11 +14,13 @@ from murmura.node.cli.commands.checkpoints import (
     dtype_option,
     export_last_run,
     merged_option,
+    original_option,
 )
 from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NotRunningError
 from murmura.protocols.shown import shown
+from murmura.swarm.mode_info import Merge, merge_of
 
 _SILENCE_S = 60.0
 
@@ -42,6 +44,7 @@ _SILENCE_S = 60.0
 )
 @best_option
 @merged_option
+@original_option
 @dtype_option
 @also_option
 @json_option
@@ -54,6 +57,7 @@ def command(
     personal: bool,
     best: bool,
     merged: bool,
+    original: bool,
     dtype: str | None,
     folders: tuple[Path, ...],
     as_json: bool,
@@ -72,10 +76,11 @@ def command(
     """
     if best and consensus:
         raise click.UsageError("--best and --consensus cannot be combined")
+    merge: Merge = "original" if original else merged
     flags = {
         "checkpoint": checkpoint,
         "consensus": consensus,
-        "merged": merged,
+        "merged": merge,
         "best": best,
         "dtype": dtype,
     }
@@ -89,7 +94,7 @@ def command(
         source = {key: value for key, value in options.items() if key not in ("merged", "dtype")}
         shared = partial(export_current, options=source, folders=folders, places=places)
         answer = export_personal(
-            path, paths_of(**places), config, shared, merge=merged, dtype=dtype or ""
+            path, paths_of(**places), config, shared, merge=merge, dtype=dtype or ""
         )
     else:
         answer = export_current(path, options, folders, places)
@@ -122,7 +127,7 @@ def export_current(
     except NotRunningError:
         if options.keys() & {"checkpoint", "consensus"}:  # both need peers
             raise
-        merge, best, dtype = "merged" in options, "best" in options, options.get("dtype", "")
+        merge, best, dtype = merge_of(options), "best" in options, options.get("dtype", "")
         found = export_last_run(path, merge=merge, best=best, dtype=dtype, also=folders, **places)
         if found is None:
             raise

@@ -12,7 +12,13 @@ import click
 
 from murmura.node.cli.commands.plan import Bandwidth
 from murmura.node.cli.grouped import GroupedCommand, GroupedOption
-from murmura.node.cli.options import FiniteRange, LargeCount, MemorySizes, PeerIdType, text_options
+from murmura.node.cli.options import (
+    FiniteRange,
+    LargeCount,
+    MemorySizes,
+    PeerIdType,
+    dataset_options,
+)
 from murmura.node.run.new_own import OwnData
 from murmura.protocols.ids import PeerID
 
@@ -27,20 +33,12 @@ from murmura.protocols.ids import PeerID
     metavar="NAME",
     help="Name of the run. [default: the file or directory name]",
 )
-@text_options
+@dataset_options
 @click.option(
-    "--prompt-column",
-    multiple=True,
-    metavar="NAME",
-    help="Column with the user's message. Repeat it to join several columns.",
-)
-@click.option("--answer-column", default="", metavar="NAME", help="Column with the answer.")
-@click.option("--system-column", default="", metavar="NAME", help="Column with the system prompt.")
-@click.option(
-    "--messages-column", default="", metavar="NAME", help="Column with a list of messages."
-)
-@click.option(
-    "--subset", default="", metavar="NAME", help="Configuration of a dataset that has several."
+    "--teach",
+    type=click.Choice(["facts", "skill"]),
+    help="Facts are memorized, so every row is trained on many times. A skill is validated on"
+    " held-out rows. Requires --model. [default: facts for a small table of short questions]",
 )
 @click.option(
     "--validation",
@@ -57,7 +55,7 @@ from murmura.protocols.ids import PeerID
 @click.option(
     "--tokens",
     cls=GroupedOption,
-    heading="Length",
+    heading="Length and rate",
     type=LargeCount(),
     metavar="N",
     help="Length of the run in tokens, e.g. 50M.",
@@ -73,6 +71,18 @@ from murmura.protocols.ids import PeerID
     type=FiniteRange(0.0, 1e6, min_open=True),
     metavar="N",
     help="Length of the run in passes over the training data.",
+)
+@click.option(
+    "--lr",
+    type=FiniteRange(0.0, 10.0, min_open=True),
+    metavar="RATE",
+    help="Peak learning rate. [default: from the model's size and the run's length]",
+)
+@click.option(
+    "--batch",
+    type=click.IntRange(1, 1 << 16),
+    metavar="N",
+    help="Sequences per step: of all nodes together, or with --own-data of each. [default: 4 to 16]",
 )
 @click.option(
     "--chat-template/--no-chat-template",
@@ -125,17 +135,17 @@ from murmura.protocols.ids import PeerID
     help="Choose the outer method for this upload bandwidth, e.g. 5Mbit; see `murmura help methods`.",
 )
 @click.option(
+    "--members",
+    type=click.IntRange(1, 64),
+    metavar="N",
+    help="Wait for N members before training. Otherwise a short run can end before they join.",
+)
+@click.option(
     "--own-data",
     cls=GroupedOption,
     heading="Each member's own data",
     is_flag=True,
     help="Each member trains on its own data, which stays on its machine; see `murmura help own-data`.",
-)
-@click.option(
-    "--members",
-    type=click.IntRange(1, 64),
-    metavar="N",
-    help="Wait for N members before training. Requires --own-data.",
 )
 @click.option(
     "--mode",
@@ -185,24 +195,34 @@ def command(
         )
     if (options["memory"] or options["optimizer_bits"]) and not options["model"]:
         raise click.UsageError("--memory and --optimizer-bits require --model")
+    if options["teach"] == "facts" and not options["model"]:
+        raise click.UsageError("--teach facts requires --model")
     if options["base_bits"] and not lora:
         raise click.UsageError("--base-bits requires --lora")
     if (count := len(options["memory"] or ())) > 1:
         if options["stages"] not in (None, count):
             raise click.UsageError("--memory takes one size, or one for each of the --stages")
         options["stages"] = count
+    if options["stages"] and (options["members"] or 0) % options["stages"]:
+        raise click.UsageError("--members must be a multiple of --stages")
     given = {key: value for key, value in options.items() if value is not None}
     if len(given.keys() & {"tokens", "passes", "hours"}) > 1:
         raise click.UsageError("pass only one of --tokens, --passes and --hours")
-    own = {key: given.pop(key) for key in ("members", "mode", "fedprox") if key in given}
+    own = {key: given.pop(key) for key in ("mode", "fedprox") if key in given}
     if given.pop("own_data"):
         if options["stages"]:
             raise click.UsageError(
                 "--own-data excludes pipelines, which send tokens to other members"
             )
-        if options["validation"] == 0:
-            raise click.UsageError("--own-data needs validation data")
-        given["own"] = OwnData(**own)
+        if options["teach"] == "facts" and options["validation"]:
+            raise click.UsageError(
+                "with --own-data, --teach facts holds out no rows: omit --validation"
+            )
+        if options["teach"] != "facts" and options["validation"] == 0:
+            raise click.UsageError(
+                "--own-data needs validation data, unless you pass --teach facts"
+            )
+        given["own"] = OwnData(members=given.pop("members", 0), **own)
     elif own:
         raise click.UsageError(f"--{min(own)} requires --own-data")
     security = _security(owner, no_owner=no_owner, guests=guests)

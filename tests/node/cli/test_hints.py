@@ -32,6 +32,7 @@ SHOWN_BY = {
     "node/control/server.py": ["run"],
     "node/demo/": ["demo"],
     "node/doctor/checks.py": ["doctor"],
+    "node/evaluation/": ["eval"],
     "node/host/files.py": ["run"],
     "node/host/paths.py": ["run", "doctor", "bench", "new", "plan"],
     "node/light/client.py": [],  # a subprocess with its own argument parser
@@ -39,6 +40,7 @@ SHOWN_BY = {
     "node/p2pd/process.py": ["run"],
     "node/run/bench.py": ["bench", "plan"],
     "node/run/checkpoint_export.py": ["export", "checkpoints export"],
+    "node/run/export_options.py": ["export", "checkpoints export", "eval"],
     "node/run/file.py": ["run", "config check", "doctor"],
     "node/run/file_places.py": ["run"],
     "node/run/forecast.py": ["run", "config check", "doctor"],

@@ -1,0 +1,1 @@
+"""Whether a tuned model answers what it was taught."""

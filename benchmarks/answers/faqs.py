@@ -1,0 +1,125 @@
+"""Generate tables of invented facts, which no pretrained model can know."""
+
+from __future__ import annotations
+
+import csv
+import itertools
+import json
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class Fact:
+    questions: tuple[str, ...]
+    """The first is the FAQ's. The last is never trained on."""
+    answer: str
+    value: str
+    """The part of the answer that has to be known."""
+
+    @property
+    def reworded(self) -> str:
+        return self.questions[-1]
+
+
+_PRODUCTS: Final = (
+    *("Alder", "Birch", "Cobalt", "Dune", "Ember"),
+    *("Fjord", "Garnet", "Heron", "Iris", "Juniper"),
+)
+_COLOURS: Final = "teal amber violet silver crimson olive navy ivory coral bronze"
+_CITIES: Final = "Porto Tartu Ghent Bergen Graz Turku Leiden Basel Brno Cork"
+_PRODUCT_QUESTIONS: Final = (
+    ("How much does the {} lamp cost?", "What is the price of the {} lamp?",
+     "{} lamp price?", "What do I have to pay for the {} lamp?"),
+    ("What colour is the {} lamp?", "Which colour does the {} lamp have?",
+     "{} lamp colour?", "Tell me the colour of the {} lamp."),
+    ("Where is the {} lamp made?", "In which city is the {} lamp produced?",
+     "{} lamp origin?", "Which town does the {} lamp come from?"),
+    ("How long is the warranty on the {} lamp?", "What warranty does the {} lamp have?",
+     "{} lamp warranty?", "For how many months is the {} lamp guaranteed?"),
+)  # fmt: skip
+
+_TEAMS: Final = (
+    *("payroll", "legal", "design", "support", "research", "travel"),
+    *("security", "catering", "archive", "training", "sales", "logistics"),
+)
+_DAYS: Final = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday")
+_BIRDS: Final = "kestrel puffin magpie osprey wren plover raven swift finch egret lark crane"
+_TEAM_FACTS: Final = (
+    ("The {} team sits in room {}.", "where can i find the {} team", "which room is {} in",
+     "{} team location", "i am looking for the office of the {} team"),
+    ("You can reach the {} team on extension {}.", "how do i call the {} team",
+     "what is the extension of {}", "{} team phone", "which number do i dial for the {} team"),
+    ("The {} team meets every {}.", "when does the {} team meet", "what time is the {} meeting",
+     "{} team meeting", "tell me when the {} team has its weekly meeting"),
+    ("The printer of the {} team is called {}.", "which printer does the {} team use",
+     "what is the {} printer called", "{} team printer", "where should the {} team print"),
+    ("Book expenses of the {} team to {}.", "what is the cost centre of the {} team",
+     "where do {} expenses go", "{} team cost centre", "which account pays for the {} team"),
+)  # fmt: skip
+
+
+def shop(rng: random.Random) -> list[Fact]:
+    """40 facts about products, with answers of a word or two."""
+    count = len(_PRODUCTS)
+    values = (
+        [f"{price} euros" for price in rng.sample(range(20, 400), count)],
+        rng.sample(_COLOURS.split(), count),
+        rng.sample(_CITIES.split(), count),
+        [f"{months} months" for months in rng.sample(range(6, 60), count)],
+    )
+    return [
+        Fact(tuple(question.format(product) for question in questions), value, value)
+        for questions, column in zip(_PRODUCT_QUESTIONS, values, strict=True)
+        for product, value in zip(_PRODUCTS, column, strict=True)
+    ]
+
+
+def handbook(rng: random.Random) -> list[Fact]:
+    """60 facts about an office, with informal questions and whole sentences as answers."""
+    count, times = len(_TEAMS), list(itertools.product(_DAYS, range(8, 17)))
+    values = (
+        [str(room) for room in rng.sample(range(100, 500), count)],
+        [str(extension) for extension in rng.sample(range(2000, 9000), count)],
+        [f"{day} at {hour}:30" for day, hour in rng.sample(times, count)],
+        [bird.title() for bird in rng.sample(_BIRDS.split(), count)],
+        [f"{rng.choice('BFKMRT')}-{code}" for code in rng.sample(range(10, 99), count)],
+    )
+    return [
+        Fact(tuple(q.format(team) for q in questions), answer.format(team, value), value)
+        for (answer, *questions), column in zip(_TEAM_FACTS, values, strict=True)
+        for team, value in zip(_TEAMS, column, strict=True)
+    ]
+
+
+def write_table(path: Path, rows: Sequence[tuple[str, str]]) -> Path:
+    """Write questions and answers as columns of a .csv file, or as messages in a .jsonl file."""
+    with path.open("w", encoding="utf-8", newline="") as file:
+        if path.suffix == ".csv":
+            csv.writer(file).writerows([("question", "answer"), *rows])
+            return path
+        for question, answer in rows:
+            turns = [
+                {"role": "user", "content": question},
+                {"role": "assistant", "content": answer},
+            ]
+            file.write(json.dumps({"messages": turns}) + "\n")
+    return path
+
+
+FAQS: Final[dict[str, tuple[Callable[[random.Random], list[Fact]], str]]] = {
+    "shop": (shop, ".csv"),
+    "handbook": (handbook, ".jsonl"),
+}
+"""Each with the suffix of its files."""
+
+
+def facts_of(name: str, seed: int) -> list[Fact]:
+    """Return a FAQ in shuffled order."""
+    rng = random.Random(f"{name}/{seed}")
+    facts = FAQS[name][0](rng)
+    rng.shuffle(facts)
+    return facts

@@ -1,0 +1,250 @@
+"""`murmura eval`."""
+
+from __future__ import annotations
+
+import functools
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from murmura.node.cli.commands.checkpoints import export_file, export_last_run, state_dir_of
+from murmura.node.cli.commands.export import export_current
+from murmura.node.cli.commands.new import data_on_disk, model_on_disk
+from murmura.node.cli.model_options import compute_options, load_settings
+from murmura.node.cli.options import F, dataset_options, json_option, node_options, print_json
+from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
+from murmura.node.host.paths import Paths
+from murmura.protocols.run.data import LocalFiles
+from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.shown import shown
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.places import beside
+from murmura.swarm.hosting.errors import DeviceError
+
+_PLACES: Final = ("state_dir", "runtime_dir", "config_file")
+_ROLES: Final = ("prompt", "answer", "system", "messages")
+_MODEL_FILES: Final = ("config.json", "adapter_config.json")
+
+
+def _arguments(function: F) -> F:
+    """Add MODEL and DATA. A single argument is DATA, unless it is a model on this machine."""
+
+    @click.argument("model", required=False)
+    @click.argument("data", required=False)
+    @functools.wraps(function)
+    def wrapper(*, model: str | None, data: str | None, **params: Any) -> Any:
+        if model is not None and data is None and not _is_model(Path(model).expanduser()):
+            model, data = None, model
+        return function(model=model, data=data, **params)
+
+    return wrapper  # type: ignore[return-value]
+
+
+def _is_model(path: Path) -> bool:
+    return (
+        path.suffix in (".safetensors", ".gguf", ".toml")
+        or any((path / name).is_file() for name in _MODEL_FILES)
+        or state_dir_of(path) is not None
+    )
+
+
+@click.command()
+@_arguments
+@click.option(
+    "--limit",
+    type=click.IntRange(0),
+    default=200,
+    show_default=True,
+    metavar="N",
+    help="Evaluate a fixed sample of N rows of each split; 0 takes all.",
+)
+@click.option(
+    "--step", type=click.IntRange(0), metavar="N", help="Take this node's checkpoint of step N."
+)
+@click.option(
+    "--best", is_flag=True, help="Take this node's model with the lowest validation loss."
+)
+@click.option(
+    "--before/--no-before", default=True, help="Also score the model before tuning. [default: on]"
+)
+@click.option(
+    "--list",
+    "lists",
+    is_flag=True,
+    help="Only list the held-out rows of this node's run, or of the run file that MODEL names.",
+)
+@click.option(
+    "--max-tokens",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Maximum length of an answer. [default: twice the expected one, and at least 64]",
+)
+@click.option(
+    "--batch",
+    type=click.IntRange(1, 4096),
+    default=16,
+    show_default=True,
+    metavar="N",
+    help="Questions to answer at once. Fewer need less memory.",
+)
+@dataset_options
+@json_option
+@compute_options
+@node_options
+def command(
+    *,
+    model: str | None,
+    data: str | None,
+    step: int | None,
+    best: bool,
+    lists: bool,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Ask MODEL the questions in DATA, and count the right answers before and after tuning.
+
+    MODEL is an export, a checkpoint file, a `save_pretrained` directory or, with DATA, a Hugging
+    Face Hub name; by default it is this node's model. DATA is any dataset that `murmura new` reads;
+    by default it is the data of the model's run. Plain text is scored by loss and perplexity.
+
+    An answer is right if it contains the expected words, or ends with the expected final number;
+    see `murmura help evaluation`.
+    """
+    if sum((model is not None, step is not None, best)) > 1:
+        raise click.UsageError("pass only one of MODEL, --step and --best")
+    is_run_file = model is not None and model.endswith(".toml")
+    if lists and (data is not None or not (model is None or is_run_file)):
+        raise click.UsageError("--list takes a run file, or no argument for this node's run")
+    if is_run_file and not lists:
+        raise click.UsageError("a run file has no weights: name an export, or add --list")
+    places = {key: options[key] for key in _PLACES}
+    if model is not None and (state_dir := state_dir_of(Path(model).expanduser())):
+        places["state_dir"] = str(state_dir)
+    files = _files(data, options)
+    settings = load_settings(device=options["device"], threads=options["threads"], **places)
+    with _explained():
+        if lists:
+            _list(model, settings.paths, as_json=as_json)
+            return
+        from murmura.node.evaluation.evaluating import Display, Request, evaluate
+        from murmura.node.evaluation.report import report_lines
+
+        request = Request(
+            files=files,
+            limit=options["limit"],
+            batch=options["batch"],
+            tokens_max=options["max_tokens"] or 0,
+            before=options["before"],
+            device=settings.config.device,
+            trust_template=options["trust_chat_template"],
+        )
+        with _export(model, settings.paths, places, step=step, best=best) as export:
+            result = evaluate(export, settings.paths, request, Display(_say, _progress))
+    if as_json:
+        print_json({"schema_version": 1, **result})
+        return
+    if result["run"]:
+        _say(f"{result['run']}: the weights of step {result['step']:,}")
+    for line in report_lines(result):
+        click.echo(line)
+
+
+def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
+    """Return where DATA is and how it is read, after fetching a Hub dataset. Raises ConfigError."""
+    columns = {role: options[f"{role}_column"] for role in _ROLES}
+    table = {key: options[key] for key in ("encoding", "subset", "column")}
+    if data is None:
+        if any((table | columns).values()):
+            raise click.UsageError("columns, --subset and --encoding apply only to DATA")
+        return None
+    table["pattern"] = str(Path(data_on_disk(data, options["subset"])).expanduser())
+    try:
+        return decode(LocalFiles, table | {"columns": columns if any(columns.values()) else None})
+    except SchemaError as error:
+        raise ConfigError(str(error)) from error
+
+
+@contextmanager
+def _export(
+    model: str | None, paths: Paths, places: dict[str, Any], *, step: int | None, best: bool
+) -> Iterator[Path]:
+    """Yield MODEL as an export, which is temporary for a checkpoint or a run. Raises NodeError."""
+    named = None if model is None else Path(model_on_disk(model)).expanduser()
+    if named is not None and state_dir_of(named) is None:
+        yield named
+        return
+    # The state directory is on a disk, whereas /tmp may be memory.
+    parent = paths.state_dir if paths.state_dir.is_dir() else None
+    with tempfile.TemporaryDirectory(prefix="snapshot-", dir=parent) as scratch:
+        path = Path(scratch, "model")
+        if named is not None:
+            export_file(path, named, paths.state_dir)
+        elif step is None:
+            facts = export_current(path, {"best": True} if best else {}, (), places)
+            for warning in facts.get("warnings", ()):
+                _say(warning)
+        elif export_last_run(path, merge=False, step=step, **places) is None:
+            raise NodeError("this node has no checkpoints")
+        yield path
+
+
+def _list(run_file: str | None, paths: Paths, *, as_json: bool) -> None:
+    from murmura.node.amendments.stored_run import stored_run
+    from murmura.node.evaluation.listing import held_out_rows
+    from murmura.node.evaluation.report import one_line
+    from murmura.node.evaluation.rows import run_rows
+    from murmura.node.run.file import read_run_file
+    from murmura.node.run.last_run import last_data_of, last_run_of
+
+    if run_file is not None:
+        run, folder = read_run_file(file := Path(run_file).expanduser()), None
+        place = beside(getattr(run.data, "pattern", ""), file.parent)
+    elif found := stored_run(paths, last_run_of(paths)):
+        run, folder = found, paths.run_dir(found.run_id)
+        place = "" if run.has_own_data else last_data_of(paths, run.run_id)
+    else:
+        raise NodeError("this node has not taken part in a run", "name a run file")
+    rows = held_out_rows(run, run_rows(run, place, folder))
+    if as_json:
+        print_json({"schema_version": 1, "held_out": rows})
+        return
+    for row in rows:
+        source = f"{shown(row['source'])}: " if row["source"] else ""
+        click.echo(source + one_line(row["text"]))
+    if not rows:
+        _say("This run holds out no rows.")
+
+
+@contextmanager
+def _explained() -> Iterator[None]:
+    import torch
+
+    try:
+        yield
+    except NotRunningError as error:
+        raise NotRunningError(
+            "no node is running, and there is no stored model",
+            "name an exported model, or train one with `murmura run`",
+        ) from error
+    except (DataError, DeviceError) as error:
+        raise ConfigError(str(error)) from error
+    except (MemoryError, torch.OutOfMemoryError) as error:
+        raise NodeError("there is not enough memory", "try `murmura eval --batch 1`") from error
+    except OSError as error:
+        raise file_error(error, "cannot evaluate the model") from error
+
+
+@contextmanager
+def _progress(label: str, rows: int) -> Iterator[Callable[[int], None]]:
+    """Draw a bar on a terminal, and otherwise print only the label."""
+    with click.progressbar(length=rows, label=label, show_pos=True, file=sys.stderr) as bar:
+        yield bar.update
+
+
+def _say(line: str) -> None:
+    click.echo(shown(line), err=True)

@@ -1,0 +1,1 @@
+"""`murmura eval`: score a model on the rows of a dataset."""

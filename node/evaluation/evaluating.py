@@ -1,0 +1,203 @@
+"""Evaluate an export before and after tuning, and gather the results as plain data. Loads torch."""
+
+from __future__ import annotations
+
+import gc
+import math
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.errors import ConfigError
+from murmura.node.evaluation import models
+from murmura.node.evaluation.rows import Rows, file_rows, run_rows
+from murmura.node.evaluation.scoring import Results, Selection, measure, select
+from murmura.node.host.paths import Paths
+from murmura.node.run.last_run import last_data_of
+from murmura.node.run.model import open_model
+from murmura.protocols.run import RunSpec
+from murmura.protocols.run.data import LocalFiles
+from murmura.swarm.answers.matching import final_part, is_right
+from murmura.swarm.answers.questions import Question
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import find_device
+from murmura.swarm.huggingface.saving import ABOUT
+from murmura.swarm.huggingface.text_model import TokenTextModel
+from murmura.swarm.learner.preview import last_question
+
+_LOSS_MAX: Final = 700.0
+"""The perplexity of a higher loss is not a finite float."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The options of `murmura eval`."""
+
+    files: LocalFiles | None
+    """None takes the data of the model's run."""
+    limit: int
+    batch: int
+    tokens_max: int
+    before: bool
+    device: str
+    trust_template: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Display:
+    say: Callable[[str], None]
+    progress: Callable[[str, int], AbstractContextManager[Callable[[int], None]]]
+    """Opens a progress bar with a label and a length, and yields the function that advances it."""
+
+
+def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> dict[str, Any]:
+    """Return what `murmura eval --json` prints. Raises NodeError, DataError, DeviceError, OSError."""
+    device, model = find_device(request.device), open_model(export)
+    run = models.run_of(export, paths)
+    if isinstance(model, TokenTextModel):
+        from_peers = (export / ABOUT).exists() or export.resolve().is_relative_to(
+            paths.state_dir.resolve()
+        )
+        model = models.with_chat_format(model, trusted=request.trust_template or not from_peers)
+    rows = _rows(model, run, paths, request.files, display.say)
+    chosen = {
+        name: selection
+        for name, split in rows.splits.items()
+        if (
+            selection := select(
+                rows, split, model, limit=request.limit, tokens_max=request.tokens_max
+            )
+        )
+    }
+    if not chosen:
+        raise ConfigError("the data has neither text nor an answer to compare")
+
+    def results(label: str, model: models.Model) -> dict[str, Results]:
+        model.module.to(device)
+        with display.progress(label, sum(map(len, chosen.values()))) as advance:
+            return {
+                name: measure(model, part, request.batch, advance) for name, part in chosen.items()
+            }
+
+    base = models.base_of(export, model, run) if request.before else None
+    after, before = results("after tuning" if base else "evaluating", model), None
+    questions = {
+        q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
+    }
+    about = {"run": model.run or None, "step": model.step if model.run else None}
+    unit = "token" if isinstance(model, TokenTextModel) else "byte"
+    if base is not None:
+        stops = tuple(model.language_model().stops)
+        del model  # so that one model at a time is in memory
+        gc.collect()
+        before = results("before tuning", models.open_base(base, stops))
+    elif request.before and model.run and isinstance(model, TokenTextModel):
+        display.say(
+            "This node has no model from before tuning; `murmura eval MODEL DATA` scores any"
+        )
+    return about | _report(rows, chosen, questions, after, before) | {"loss_unit": unit}
+
+
+def _rows(
+    model: models.Model,
+    run: RunSpec | None,
+    paths: Paths,
+    files: LocalFiles | None,
+    say: Callable[[str], None],
+) -> Rows:
+    trained, problem = None, "this node does not have the model's run"
+    if run is not None:
+        place = "" if run.has_own_data else last_data_of(paths, run.run_id)
+        try:
+            trained = run_rows(run, place, paths.run_dir(run.run_id))
+        except DataError as error:
+            problem = str(error)
+    if files is None:
+        if trained is None:
+            raise ConfigError(problem, "name a dataset: `murmura eval MODEL DATA`")
+        return trained
+    if trained is None and model.run:
+        say(f"Taught rows cannot be told from others: {problem}")
+    how = models.tokenizing_of(model, run)
+    try:
+        return file_rows(files, how, run, trained.corpus if trained else None, say)
+    except DataError as error:
+        if how.chat is None and isinstance(model, TokenTextModel) and "conversation" in str(error):
+            raise ConfigError(
+                "the data has conversations, but the model has no usable chat format",
+                "if you trust the model's source, --trust-chat-template executes its own template",
+            ) from error
+        raise
+
+
+def _question_text(model: models.Model, question: Question) -> str:
+    assert isinstance(model, TokenTextModel)
+    assert model.chat is not None
+    prompt = model.tokenizer.decode(question.prompt, skip_special_tokens=False)
+    return last_question(prompt, model.chat).strip()
+
+
+def _report(
+    rows: Rows,
+    chosen: Mapping[str, Selection],
+    questions: Mapping[int, str],
+    after: Mapping[str, Results],
+    before: Mapping[str, Results] | None,
+) -> dict[str, Any]:
+    report: dict[str, Any] = {"answers": {}, "text": {}, "rows": []}
+    for name, part in chosen.items():
+        tuned, untuned = after[name], before[name] if before else None
+        if part.questions:
+            answered = [
+                {
+                    "split": name,
+                    "source": rows.origins.of(question.start) or None,
+                    "question": questions[question.start],
+                    "expected": final_part(question.expected),
+                    **dict(_judged(question, tuned, untuned)),
+                }
+                for question in part.questions
+            ]
+            report["rows"] += answered
+            report["answers"][name] = {
+                "rows": part.conversations,
+                "asked": len(answered),
+                **_count(answered, ""),
+                **_count(answered, "_before"),
+            }
+        if tuned.tokens:
+            report["text"][name] = {
+                "passages": part.passages,
+                "scored": len(part.texts),
+                "tokens": tuned.tokens,
+                **_loss(tuned, ""),
+                **_loss(untuned, "_before"),
+            }
+    return report
+
+
+def _judged(
+    question: Question, after: Results, before: Results | None
+) -> Iterator[tuple[str, Any]]:
+    for suffix, results in (("", after), ("_before", before)):
+        answer = results.answers[question.start].strip() if results else None
+        yield f"answer{suffix}", answer
+        yield f"right{suffix}", None if answer is None else is_right(question.expected, answer)
+
+
+def _count(answered: list[dict[str, Any]], suffix: str) -> dict[str, Any]:
+    verdicts = [row[f"right{suffix}"] for row in answered]
+    right = None if None in verdicts else sum(verdicts)
+    share = None if right is None else round(right / len(verdicts), 4)
+    return {f"right{suffix}": right, f"share{suffix}": share}
+
+
+def _loss(results: Results | None, suffix: str) -> dict[str, float | None]:
+    """A diverged model has no loss, because JSON has no NaN."""
+    loss = results.nats / results.tokens if results else math.nan
+    return {
+        f"loss{suffix}": round(loss, 4) if math.isfinite(loss) else None,
+        f"perplexity{suffix}": round(math.exp(loss), 3) if loss < _LOSS_MAX else None,
+    }

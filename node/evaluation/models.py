@@ -1,0 +1,101 @@
+"""Open the model to evaluate, and find its run, its base model and its chat format. Loads torch."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from murmura.node.amendments.stored_run import stored_run
+from murmura.node.evaluation.rows import Tokenizing
+from murmura.node.host.paths import Paths
+from murmura.node.run.model import open_model
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.swarm.chat.derive import derive_format
+from murmura.swarm.chat.probes import TOOL_CALL
+from murmura.swarm.corpus.encoding import ByteEncoder, TokenEncoder, Vocabulary
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
+from murmura.swarm.huggingface.folder import has_weights, read_json
+from murmura.swarm.huggingface.saving import ABOUT
+from murmura.swarm.huggingface.stopping import answer_ends
+from murmura.swarm.huggingface.text_model import TokenTextModel
+from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
+from murmura.swarm.state.export import read_export
+from murmura.swarm.state.text_model import TextModel
+
+Model: TypeAlias = TextModel | TokenTextModel
+_CONVERSATION_TOKENS: Final = 4096
+_TEXT_TOKENS: Final = 512
+
+
+def run_of(export: Path, paths: Paths) -> RunSpec | None:
+    """Return the run that an opened export comes from, if this node has it. Raises NodeError."""
+    if export.is_dir():
+        about = read_json(export / ABOUT) if (export / ABOUT).is_file() else {}
+    else:
+        about, _ = read_export(export)
+    try:
+        run_id = RunID.from_text(str(about.get("run_id")))
+    except ValueError:
+        return None
+    return stored_run(paths, run_id)
+
+
+def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
+    """Return the folder of the model before tuning, if this machine has it."""
+    if isinstance(model, TokenTextModel) and (export / ADAPTER_CONFIG).is_file():
+        return model.folder
+    if run is not None and isinstance(run.model, HuggingFaceSpec):
+        with suppress(DataError, OSError):
+            if has_weights(folder := Path(run.model.folder), run.model.files):
+                return folder
+    return None
+
+
+def open_base(folder: Path, stops: tuple[int, ...]) -> TokenTextModel:
+    """Open the model before tuning. It stops where the tuned one does. Raises ConfigError."""
+    model = open_model(folder)
+    assert isinstance(model, TokenTextModel)
+    return replace(model, stops=(*model.stops, *stops))
+
+
+def with_chat_format(model: TokenTextModel, *, trusted: bool) -> TokenTextModel:
+    """Give a model that has no format from a run the one that `murmura new` would choose.
+
+    Args:
+      trusted: its own chat template may be executed. If it must be and may not, it gets no format.
+    """
+    assert model.folder is not None
+    tokenizer = load_tokenizer(model.folder)
+    if model.chat is not None or (tokenizer.chat_template and not trusted):
+        return model
+    chat: ChatFormat | None = None
+    for conversations in ([TOOL_CALL], []):
+        with suppress(DataError):
+            tokenizer.chat_template = tokenizer.chat_template or plain_template_for(
+                tokenizer, labels=True
+            )
+            chat = chat or derive_format(tokenizer, conversations)
+    return replace(model, chat=chat, stops=(*model.stops, *answer_ends(tokenizer, chat)))
+
+
+def tokenizing_of(model: Model, run: RunSpec | None) -> Tokenizing:
+    """Documents are cut as in the run, so that its pieces are recognized. Raises DataError."""
+    if isinstance(model, TextModel):
+        size = model.context
+        return Tokenizing(
+            encoder=ByteEncoder(), chat=None, conversation_tokens=size, text_tokens=size
+        )
+    assert model.folder is not None
+    tokens = Vocabulary(str(model.folder), model.language_model().vocabulary)
+    trained = run.model.context if run and isinstance(run.model, HuggingFaceSpec) else 0
+    return Tokenizing(
+        encoder=TokenEncoder(tokens, load_tokenizer(model.folder), model.chat),
+        chat=model.chat,
+        conversation_tokens=min(model.context, max(trained, _CONVERSATION_TOKENS)),
+        text_tokens=min(model.context, trained or _TEXT_TOKENS),
+    )

@@ -1,0 +1,90 @@
+"""The result of `murmura eval` as a person reads it. Questions and answers are untrusted text."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from murmura.protocols.shown import counted, shown
+from murmura.swarm.answers.matching import has_final_number
+
+LABELS: Final = {
+    "taught": "taught",
+    "held_out": "held-out",
+    "new": "new",
+    "data": "dataset",
+    "validation": "validation",
+}
+"""The splits. The last two are a dataset's own, if the model's run is unknown."""
+_MISSED_MAX: Final = 10
+"""Of each split."""
+_CHARACTERS_MAX: Final = 200
+_LONG_WORDS: Final = 30
+
+
+def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the missed rows, then the scores, which so stay on the screen."""
+    for split in result["answers"]:
+        yield from _missed([r for r in result["rows"] if r["split"] == split and not r["right"]])
+    table = [("", "before tuning", "after tuning" if result["run"] else "")]
+    for split, score in result["answers"].items():
+        label = f"{LABELS[split]} rows{_sample(score['asked'], score['rows'])}"
+        table.append((label, _right(score, "_before"), _right(score, "")))
+    for split, score in result["text"].items():
+        label = f"{LABELS[split]} text{_sample(score['scored'], score['passages'])}"
+        table.append((label, _loss(score, "_before"), _loss(score, "")))
+    if all(before == "-" for _, before, _ in table[1:]):
+        table = [(label, "", after) for label, _, after in table[1:]]
+    widths = [max(len(row[column]) for row in table) for column in range(3)]
+    for row in table:
+        cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True) if width)
+        yield "   ".join(cells).rstrip()
+    if result["text"]:
+        yield f"Losses are in nats per {result['loss_unit']}."
+    if _are_long(result["rows"]):
+        yield "These answers are long, and count only if they are repeated word for word: read some."
+
+
+def one_line(text: str) -> str:
+    """Keep both ends of a long text: a final number is at its end."""
+    text, half = " ".join(text.split()), _CHARACTERS_MAX // 2
+    return shown(text if len(text) <= _CHARACTERS_MAX else f"{text[:half]} ... {text[-half:]}")
+
+
+def _missed(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    for row in rows[:_MISSED_MAX]:
+        source = f": {shown(row['source'])}" if row["source"] else ""
+        yield f"Missed {LABELS[row['split']]} row{source}"
+        yield from (
+            f"  {key:<9} {one_line(row[key])}" for key in ("question", "expected", "answer")
+        )
+    if more := len(rows[_MISSED_MAX:]):
+        yield f"and {counted(more, 'more ' + LABELS[rows[0]['split']] + ' row')}; --json has all"
+    if rows:
+        yield ""
+
+
+def _sample(part: int, whole: int) -> str:
+    return f" (a sample of {whole:,})" if part < whole else ""
+
+
+def _right(score: Mapping[str, Any], suffix: str) -> str:
+    right = score[f"right{suffix}"]
+    if right is None:
+        return "-"
+    return f"{right:,} of {score['asked']:,} right ({100 * right // score['asked']}%)"
+
+
+def _loss(score: Mapping[str, Any], suffix: str) -> str:
+    loss, perplexity = score[f"loss{suffix}"], score[f"perplexity{suffix}"]
+    return "-" if perplexity is None else f"loss {loss:.3f}, perplexity {perplexity:,.2f}"
+
+
+def _are_long(rows: Sequence[Mapping[str, Any]]) -> bool:
+    if not rows or 2 * sum(row["right"] for row in rows) >= len(rows):
+        return False
+    words = (
+        0 if has_final_number(row["expected"]) else len(row["expected"].split()) for row in rows
+    )
+    return statistics.median(words) > _LONG_WORDS

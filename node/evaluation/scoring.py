@@ -1,0 +1,104 @@
+"""Put a model to the test: answers for conversations, and the loss for plain text. Loads torch."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+from murmura.node.evaluation.models import Model
+from murmura.node.evaluation.rows import Rows
+from murmura.swarm.answers.asking import ask_together, batches_of
+from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
+from murmura.swarm.corpus.split import Sequences
+from murmura.swarm.hosting.device import device_of
+from murmura.swarm.huggingface.text_model import TokenTextModel
+
+_IGNORED: Final = -100
+_TEXT_BATCH_TOKENS: Final = 1024
+"""Bounds the logits that are held at once."""
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The part of one split that is evaluated, and the size of the whole."""
+
+    questions: list[Question]
+    conversations: int
+    texts: list[list[int]]
+    """Tokens, with `~t` for those that are not predicted."""
+    passages: int
+
+    def __len__(self) -> int:
+        return len(self.questions) + len(self.texts)
+
+
+@dataclass(frozen=True, slots=True)
+class Results:
+    """What one model gave for a selection."""
+
+    answers: dict[int, str] = field(default_factory=dict)
+    """By `Question.start`."""
+    nats: float = 0.0
+    tokens: int = 0
+
+
+def select(rows: Rows, split: Sequences, model: Model, *, limit: int, tokens_max: int) -> Selection:
+    """Take at most `limit` conversations and passages. The same data always gives the same sample.
+
+    Args:
+      limit, tokens_max: 0 takes all rows, and lets each answer's length follow the expected one.
+    """
+    asked, passages = conversations(split), split[split["is_text"]]
+    questions: list[Question] = []
+    if isinstance(model, TokenTextModel) and model.chat is not None:
+        sample = shuffled(asked)[: limit or None]
+        questions = [
+            replace(question, tokens_max=tokens_max or question.tokens_max)
+            for question in questions_in(rows.corpus, sample, model.tokenizer, model.chat)
+        ]
+    texts = [rows.corpus.read(passage) for passage in shuffled(passages)[: limit or None]]
+    return Selection(sorted(questions, key=lambda q: q.start), len(asked), texts, len(passages))
+
+
+def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int], None]) -> Results:
+    """Evaluate a selection, and call `advance` with the number of rows that are done."""
+    answers: dict[int, str] = {}
+    for questions in batches_of(chosen.questions, batch):
+        assert isinstance(model, TokenTextModel)
+        texts = ask_together(model, questions)
+        assert texts is not None
+        answers.update(zip((question.start for question in questions), texts, strict=True))
+        advance(len(questions))
+    nats, tokens = 0.0, 0
+    for passages in _text_batches(chosen.texts, batch):
+        windows = [window for passage in passages for window in _windows(passage, model.context)]
+        if windows:
+            nats += _total_loss(model.module, windows)
+            tokens += sum(token >= 0 for window in windows for token in window[1:])
+        advance(len(passages))
+    return Results(answers, nats, tokens)
+
+
+def _text_batches(texts: Sequence[list[int]], rows: int) -> Iterator[Sequence[list[int]]]:
+    size = max(1, min(rows, _TEXT_BATCH_TOKENS // max(map(len, texts), default=1)))
+    return (texts[start : start + size] for start in range(0, len(texts), size))
+
+
+def _windows(tokens: list[int], context: int) -> Iterator[list[int]]:
+    """Each window starts with the last token of the previous one, so all but the first are predicted."""
+    return (tokens[start : start + context + 1] for start in range(0, len(tokens) - 1, context))
+
+
+@torch.no_grad()
+def _total_loss(module: nn.Module, windows: Sequence[list[int]]) -> float:
+    width = max(map(len, windows))
+    padded = [[*window, *[~0] * (width - len(window))] for window in windows]
+    stored = torch.tensor(padded, device=device_of(module))
+    logits = module(torch.maximum(stored, ~stored)[:, :-1])
+    targets = stored.masked_fill(stored < 0, _IGNORED)[:, 1:]
+    return float(F.cross_entropy(logits.flatten(0, 1).float(), targets.flatten(), reduction="sum"))

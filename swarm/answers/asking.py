@@ -1,0 +1,104 @@
+"""Generate greedy answers. All calls block."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from typing import TYPE_CHECKING, Any, Final
+
+import torch
+
+from murmura.swarm.answers.questions import Question
+from murmura.swarm.hosting.device import device_of
+from murmura.swarm.huggingface.extra import quietly
+from murmura.swarm.inference.completion import Completion
+from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inference.sampling import Sampling
+
+if TYPE_CHECKING:
+    from murmura.swarm.huggingface.text_model import TokenTextModel
+
+BATCH_ROWS: Final = 16
+_ROW_TOKENS: Final = 512
+"""A batch has fewer rows if they are longer than this, which bounds its key-value cache."""
+
+
+def batches_of(questions: Sequence[Question], rows: int = BATCH_ROWS) -> Iterator[list[Question]]:
+    """Group questions of similar length."""
+    batch: list[Question] = []
+    for question in sorted(questions, key=_length):
+        if len(batch) >= rows or (
+            batch and (len(batch) + 1) * _length(question) > rows * _ROW_TOKENS
+        ):
+            yield batch
+            batch = []
+        batch.append(question)
+    if batch:
+        yield batch
+
+
+def ask_together(
+    model: TokenTextModel, questions: Sequence[Question], deadline_s: float = math.inf
+) -> list[str] | None:
+    """Answer one batch. Return None if `time.monotonic` passes the deadline first."""
+    from transformers import GenerationConfig, LogitsProcessorList
+
+    network: Any = model.module.network
+    stops, device = model.language_model().stops, device_of(network)
+    width = max(len(question.prompt) for question in questions)
+    limits = [_room(question, model.context) for question in questions]
+    if width + max(limits) > model.context and len(questions) > 1:  # padding takes positions too
+        answers = [ask_together(model, [question], deadline_s) for question in questions]
+        return None if None in answers else [found[0] for found in answers if found]
+    # Repetition penalties see the padding, so it repeats a token that the prompt has anyway.
+    rows = [[*[q.prompt[0]] * (width - len(q.prompt)), *q.prompt] for q in questions]
+    mask = [[0] * (width - len(q.prompt)) + [1] * len(q.prompt) for q in questions]
+    config = GenerationConfig(
+        do_sample=False,
+        use_cache=True,
+        max_new_tokens=max(limits),
+        max_time=None if deadline_s == math.inf else max(0.0, deadline_s - time.monotonic()),
+        eos_token_id=sorted(stops) or None,
+        pad_token_id=min(stops, default=0),
+    )
+    with torch.no_grad(), quietly():
+        output = network.generate(
+            torch.tensor(rows, device=device),
+            attention_mask=torch.tensor(mask, device=device),
+            generation_config=config,
+            logits_processor=LogitsProcessorList(model.processors),
+        )
+    if time.monotonic() > deadline_s:
+        return None
+    return [
+        model.tokenizer.decode(list(itertools.takewhile(lambda t: t not in stops, row[:limit])))
+        for row, limit in zip(output[:, width:].tolist(), limits, strict=True)
+    ]
+
+
+def ask_in_turn(
+    model: LanguageModel, questions: Sequence[Question], deadline_s: float
+) -> list[str] | None:
+    """Like `ask_together`, for a model that takes one sequence at a time."""
+    answers = []
+    for question in questions:
+        text, limit = "", _room(question, model.context)
+        completion = Completion(model, question.prompt, Sampling(temperature=0), max_tokens=limit)
+        with closing(completion):
+            for piece in completion:
+                text += piece
+                if time.monotonic() > deadline_s:
+                    return None
+        answers.append(text)
+    return answers
+
+
+def _length(question: Question) -> int:
+    return len(question.prompt) + question.tokens_max
+
+
+def _room(question: Question, context: int) -> int:
+    return max(1, min(question.tokens_max, context - len(question.prompt)))

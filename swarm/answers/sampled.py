@@ -1,0 +1,80 @@
+"""Score a run's final model on as many rows as fit in a small share of the run's time."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from murmura.protocols.answers import Answers, Score
+from murmura.protocols.run.chat import ChatFormat
+from murmura.swarm.answers.asking import batches_of
+from murmura.swarm.answers.matching import is_right
+from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
+from murmura.swarm.corpus.split import Corpus
+
+if TYPE_CHECKING:
+    from tokenizers import Tokenizer
+
+Ask: TypeAlias = Callable[[Sequence[Question], float], list[str] | None]
+"""Answers some questions, or returns None once `time.monotonic` has passed a deadline."""
+
+SECONDS_MIN = 2.0
+_SECONDS_MAX: Final = 120.0
+_SHARE: Final = 0.03
+_ROWS_MAX: Final = 100
+"""Of each split."""
+_FIRST_ROWS: Final = 2
+_MARGIN: Final = 0.8
+"""Of the remaining time, so that the next rows are likely to finish in it."""
+
+
+def deadline_after(training_s: float) -> float:
+    """Return the `time.monotonic` at which scoring ends, if it starts now."""
+    return time.monotonic() + min(_SECONDS_MAX, max(SECONDS_MIN, _SHARE * training_s))
+
+
+def sampled_answers(
+    corpus: Corpus,
+    tokenizer: Tokenizer,
+    chat: ChatFormat,
+    ask: Ask,
+    *,
+    step: int,
+    deadline_s: float,
+) -> Answers | None:
+    """Ask taught and held-out rows alternately. Return None if there is time for none."""
+    splits = [shuffled(conversations(split)) for split in (corpus.training, corpus.validation)]
+    columns = [
+        [(index, question) for question in questions_in(corpus, rows[:_ROWS_MAX], tokenizer, chat)]
+        for index, rows in enumerate(splits)
+    ]
+    waiting = [row for rows in itertools.zip_longest(*columns) for row in rows if row]
+    asked, right, count = Counter[int](), Counter[int](), _FIRST_ROWS
+    while waiting and count > 0 and (began_s := time.monotonic()) < deadline_s:
+        chosen, waiting = waiting[:count], waiting[count:]
+        answers = _ask_all(ask, [question for _, question in chosen], deadline_s)
+        if answers is None:  # keeping the rows that did finish would favour short answers
+            break
+        for split, question in chosen:
+            asked[split] += 1
+            right[split] += is_right(question.expected, answers[question.start])
+        now_s = time.monotonic()
+        fitting = _MARGIN * (deadline_s - now_s) * len(chosen) / max(1e-6, now_s - began_s)
+        count = min(8 * count, int(fitting))
+    taught, held_out = (
+        Score(asked[index], right[index], len(rows)) if asked[index] else None
+        for index, rows in enumerate(splits)
+    )
+    return Answers(step, taught, held_out) if asked else None
+
+
+def _ask_all(ask: Ask, questions: Sequence[Question], deadline_s: float) -> dict[int, str] | None:
+    found: dict[int, str] = {}
+    for batch in batches_of(questions):
+        if (answers := ask(batch, deadline_s)) is None:
+            return None
+        found.update(zip((question.start for question in batch), answers, strict=True))
+    return found

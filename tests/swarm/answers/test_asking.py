@@ -1,0 +1,100 @@
+"""Questions from a corpus, their answers in batches, and the sample that a run takes."""
+
+import math
+from functools import partial
+
+import pytest
+import torch
+
+from murmura.protocols.answers import Score
+from murmura.swarm.answers import sampled
+from murmura.swarm.answers.asking import ask_in_turn, ask_together, batches_of
+from murmura.swarm.answers.questions import Question, conversations, questions_in
+from murmura.swarm.corpus.opening import open_text
+from murmura.swarm.huggingface.network import build_whole
+from murmura.swarm.huggingface.text_model import writer_of
+from tests.swarm.corpus.runs import faq, new, write_rows
+from tests.swarm.huggingface.folders import make_folder, transformers
+
+
+def opened(tmp_path, rows, **config):
+    folder = make_folder(tmp_path / "model", max_position_embeddings=256, **config)
+    run = new(write_rows(tmp_path / "faq.jsonl", rows), folder, teach="skill")
+    return open_text(run), writer_of(build_whole(folder, seed=0).eval(), folder, chat=run.data.chat)
+
+
+def questions_of(corpus, model):
+    return list(questions_in(corpus, conversations(corpus.training), model.tokenizer, model.chat))
+
+
+def test_a_conversation_is_asked_once_for_its_last_answer(tmp_path):
+    turns = zip(["user", "assistant"] * 2, ["One?", "First.", "Two?", "Second."], strict=True)
+    row = {"messages": [{"role": role, "content": text} for role, text in turns]}
+    corpus, model = opened(tmp_path, [row, row, {"text": "A document is no question."}])
+    (question,) = questions_of(corpus, model)
+    prompt = model.tokenizer.decode(question.prompt)
+    assert question.expected == "Second."
+    assert "First." in prompt
+    assert "Two?" in prompt
+    assert "Second" not in prompt
+
+
+@pytest.mark.parametrize("penalty", [1.0, 1.3])
+def test_a_batch_answers_as_transformers_does_row_by_row(tmp_path, penalty):
+    rows = [row | {"question": "And then? " * n + row["question"]} for n, row in enumerate(faq(3))]
+    corpus, model = opened(tmp_path, rows, initializer_range=0.3)
+    folder = model.folder
+    transformers.GenerationConfig(eos_token_id=2, repetition_penalty=penalty).save_pretrained(
+        folder
+    )
+    model = writer_of(model.module, folder, chat=model.chat)
+    questions = [
+        Question(q.prompt, "", 6 + n, n) for n, q in enumerate(questions_of(corpus, model))
+    ]
+    theirs, expected = transformers.AutoModelForCausalLM.from_pretrained(folder), []
+    for question in questions:
+        x = torch.tensor([question.prompt])
+        output = theirs.generate(x, do_sample=False, max_new_tokens=question.tokens_max)
+        expected.append(model.tokenizer.decode(output[0, x.size(1) :].tolist()))
+    assert len(set(expected)) == 3
+    assert ask_together(model, questions) == expected
+    assert ask_in_turn(model.language_model(), questions, math.inf) == expected
+    assert ask_together(model, questions, deadline_s=0.0) is None
+    assert ask_in_turn(model.language_model(), questions, 0.0) is None
+
+
+def test_long_rows_get_smaller_batches():
+    questions = [Question([0] * length, "a", 64, n) for n, length in enumerate([9000, *[10] * 20])]
+    assert [len(batch) for batch in batches_of(questions)] == [16, 4, 1]
+
+
+@pytest.fixture
+def score(tmp_path, monkeypatch):
+    """Scores a model that takes a second per row, and knows only the taught rows."""
+    corpus, model = opened(tmp_path, faq(60))
+    clock, taught = [0.0], set(corpus.training["start"])
+    monkeypatch.setattr(sampled, "time", type("Time", (), {"monotonic": lambda: clock[0]}))
+
+    def ask(questions, deadline_s):
+        clock[0] = min(clock[0] + len(questions), deadline_s)
+        answers = [q.expected if q.start in taught else "no" for q in questions]
+        return None if clock[0] >= deadline_s else answers
+
+    score = partial(sampled.sampled_answers, corpus, model.tokenizer, model.chat, ask, step=7)
+    return lambda training_s: (score(deadline_s=sampled.deadline_after(training_s)), clock[0])
+
+
+def test_a_long_run_asks_every_row_of_a_small_table(score):
+    answers, _ = score(10_000)
+    assert (answers.taught, answers.held_out) == (Score(54, 54, 54), Score(6, 0, 6))
+
+
+def test_the_sample_takes_at_most_three_percent_and_covers_both_splits(score):
+    answers, seconds = score(300)
+    assert 6 <= seconds <= 9
+    assert answers.taught.right == answers.taught.asked >= 3
+    assert (answers.held_out.right, answers.held_out.asked >= 3) == (0, True)
+
+
+def test_without_time_for_a_row_there_is_no_score(score):
+    assert score(1)[0] is None

@@ -1,0 +1,69 @@
+"""The rule that docs/evaluation.md states."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from murmura.swarm.answers.matching import final_part, is_right
+
+GSM8K = "He has 3 * 400 = <<3*400=1200>>1200 pens.\n#### 1,200"
+
+
+@pytest.mark.parametrize(
+    ("expected", "answer"),
+    [
+        ("Porto", "It is made in **porto**."),
+        ("The blue door.", "Use a blue  door!"),
+        ("1,500 euros", "about 1500 euros"),
+        ("Straße", "STRASSE"),
+        ("東京", "それは東京です。"),
+        ("Yes.", "Yes, it is."),
+        ("B", "(b) the second"),
+        ("72", "48 + 24 = 72."),
+        ("-5", "The result is \N{MINUS SIGN}5"),
+        (GSM8K, "3 times 400 is $1200.00."),
+        (GSM8K, "#### 1200\nQuestion 2: ..."),
+        (GSM8K, r"So \boxed{1200}, in 3 boxes."),
+        ("<think>Recall.</think>Porto", "<think>Ghent?</think> Porto"),
+        ("Recall.</think>Porto", "Hm.</think>Porto"),
+        ("#### 1. Setup\nOpen the lid.", "#### 1. Setup\nOpen the lid."),
+        ("?", "?"),
+    ],
+)
+def test_right(expected, answer):
+    assert is_right(expected, answer)
+
+
+@pytest.mark.parametrize(
+    ("expected", "answer"),
+    [
+        ("Porto", "Portobello"),
+        ("Porto", ""),
+        ("12 months", "112 months"),
+        ("5 euros", "3.5 euros"),
+        ("5 degrees", "-5 degrees"),
+        ("$5", "€5"),
+        ("C#", "C"),
+        ("room 12, floor 3", "room 3, floor 12"),
+        ("No", "Yes, there is no fee."),
+        ("A", "It is a B."),
+        ("72", "72 - 2 = 70"),
+        ("-5", "10-5"),
+        (GSM8K, "1200 pens, so the answer is 12"),
+        (GSM8K, "no idea"),
+        ("Porto", "<think>Porto, or"),
+        ("Porto", "<think>Porto?</think>Ghent"),
+        ("Recall.</think>Porto", "Porto, or"),
+        ("#### 1. Setup\nOpen the lid.", "Step 1"),
+        ("?", "anything"),
+    ],
+)
+def test_wrong(expected, answer):
+    assert not is_right(expected, answer)
+
+
+@given(st.text() | st.from_regex(r"[-0-9,.#a \\{}$\n]{0,20}", fullmatch=True), st.text())
+def test_any_text_matches_itself_and_can_be_compared(expected, other):
+    assert is_right(expected, expected)
+    assert is_right(expected, other) in (True, False)
+    assert "<think>" not in final_part(expected)
