@@ -33,7 +33,8 @@ class JoinCommand:
 
 
 def join_command(membership: Membership, config: NodeConfig, place: str) -> JoinCommand:
-    """
+    """Return the command for this node's run and settings.
+
     Args:
       place: where this node's operator keeps the run's data.
     """

@@ -28,6 +28,7 @@ _STORED_ELSEWHERE: Final = (
 _OF_ONE_START: Final = (
     *("new_swarm", "state_dir", "runtime_dir", "log_level", "log_format"),
     "share_text",  # publishing a text takes consent each time
+    *("checkpoints", "train", "host", "stage"),  # a forgotten one would cost work
 )
 _KEPT: Final = frozenset(KEYS).difference(_STORED_ELSEWHERE, _OF_ONE_START)
 

@@ -249,7 +249,7 @@ def command(
     `murmura new`). Its run file is generated once and kept in the state directory. TEXT can also
     be a .toml run file. With --join or --run, it is your copy of
     the run's text, or your own data if the run takes that. With none of these, the node
-    resumes its last run, with the flags of its last start except --share-text.
+    resumes its last run, with most flags of its last start; it lists them.
 
     Settings can also come from the settings file or MURMURA_* environment variables; `murmura
     config show` lists them.

@@ -147,12 +147,15 @@ def test_a_founder_finds_a_relative_text_from_any_directory(tmp_path, monkeypatc
 
 def test_a_resumed_node_keeps_its_flags_but_not_the_consent_to_share(tmp_path):
     kept = {"http_listen": "4002", "relay": False, "schedule_hours": ["22:00-07:00"]}
-    start(tmp_path, run=run_file(tmp_path), share_text=True, new_swarm=True, **kept)
+    start(
+        tmp_path, run=run_file(tmp_path), share_text=True, new_swarm=True, checkpoints=False, **kept
+    )
     for _ in range(2):
         effective = start(tmp_path)[0]
         assert effective.config.http_listen == "4002"
         assert not effective.config.share_text
         assert not effective.config.new_swarm
+        assert effective.config.checkpoints
         assert restored_flags(effective) == (
             "--no-relay --schedule-hours 22:00-07:00 --http-listen 4002"
         )
