@@ -18,6 +18,11 @@ log = logging.getLogger(__name__)
 _POLL_S: Final = 0.25
 
 
+def whole_run_seconds(run: RunSpec, seconds: float, steps: int) -> float:
+    """Estimate the time of all steps from that of some. A node that has resumed has timed only the last."""
+    return seconds * (run.training.steps - run.first_step) / max(1, steps)
+
+
 class FinalScore:
     """Scores each final model once.
 

@@ -23,7 +23,7 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.schema import encode
-from murmura.swarm.answers.final import FinalScore
+from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.corpus.opening import open_text
 from murmura.swarm.corpus.samplers import ExampleSampler
@@ -112,8 +112,7 @@ class PipelineMode:
         )
         self._step_s: float | None = None
         self._seconds_per_step: float | None = None
-        self._steps_s = 0.0
-        """The time of the steps that this node has seen."""
+        self._steps_timed, self._steps_s = 0, 0.0
         self._journal_problem = ""
         self._journal = Journal(context.folder / JOURNAL)
         self._begun = False
@@ -505,7 +504,7 @@ class PipelineMode:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._samples.run, self._run, text, client)
             nursery.start_soon(
-                self._score.run, lambda: score_answers(self._run, text, client, self._steps_s)
+                self._score.run, lambda: score_answers(self._run, text, client, self._run_s)
             )
             await self._final.run(peer, self._context.rng, self._context.keeper)
 
@@ -538,7 +537,7 @@ class PipelineMode:
             now_s = trio.current_time()
             if self._step_s is not None:
                 seconds = now_s - self._step_s
-                self._steps_s += seconds
+                self._steps_timed, self._steps_s = self._steps_timed + 1, self._steps_s + seconds
                 before = self._seconds_per_step
                 self._seconds_per_step = seconds if before is None else 0.8 * before + 0.2 * seconds
             self._step_s = now_s
@@ -552,6 +551,10 @@ class PipelineMode:
                 self._samples.request(last=False)
         self._record_validation(record)
         self._write_down(record)
+
+    @property
+    def _run_s(self) -> float:
+        return whole_run_seconds(self._run, self._steps_s, self._steps_timed)
 
     def _is_sample_due(self, record: Record) -> bool:
         every = self._run.training.evaluate_every

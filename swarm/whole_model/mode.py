@@ -25,7 +25,7 @@ from murmura.protocols.run import OwnDataSpec, TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
-from murmura.swarm.answers.final import FinalScore
+from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import describe_device, find_device
@@ -136,6 +136,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._taught_sample: dict[str, Any] | None = None
         """What the model wrote last, and at which step."""
         self._task: Task | None = None
+        self._loaded_step = 0
         self._score = FinalScore(context.run, context.folder, self._final_model)
         self._initial: InitialState | None = None
         """What a run with `[start]` begins from, as far as it is here."""
@@ -247,6 +248,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._claim()
             self._context.life.needs_state(self.name, "loading the model")
             self._model = await self._open_model(task, share.batches(), resources)
+            self._loaded_step = self._step or 0
             if self._run.validates and self._step == self._run.first_step:
                 self._context.life.needs_state(self.name, "evaluating the initial model")
                 learner = self._model.learner
@@ -402,9 +404,11 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         peer, model = self._peer, self._model
         if peer is None or model is None or not isinstance(self._task, TextTask):
             return None
+        steps = self._run.training.steps - self._loaded_step
+        training_s = whole_run_seconds(self._run, model.training_seconds, steps)
         answers: Answers | None = await peer.on_model(
             *(score_answers, self._run, self._task.text, model.learner.hosted),
-            *(self._result(model)[1], model.training_seconds),
+            *(self._result(model)[1], training_s),
         )
         return answers
 
