@@ -11,6 +11,7 @@ from typing import Any, Final
 from murmura.node.errors import NodeError
 from murmura.node.history.contributions import unit_of
 from murmura.node.host.files import write_atomically
+from murmura.node.run.snapshot import is_snapshot
 from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
@@ -32,6 +33,8 @@ def write_credits(
     path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...], answers: Answers | None = None
 ) -> list[str]:
     """Write a directory's model card, or a file's side file. Return warnings for the user."""
+    if is_snapshot(path):
+        return []
     facts = {"run": run.name, "run_id": str(run.run_id), "mode": run.mode, "step": step}
     facts |= summarize(entries, unit_of(run))
     if answers is not None:

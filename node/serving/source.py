@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -15,6 +14,7 @@ from torch import Tensor
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
 from murmura.node.host.paths import Paths
 from murmura.node.run.model import open_model
+from murmura.node.run.snapshot import snapshot_path
 from murmura.node.serving.stages import Stages, open_stages
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
@@ -61,10 +61,8 @@ def open_source(
         elif (stages := open_stages(paths)) is not None:
             source = _from_stages(stages)
         else:
-            # The state directory is on a disk, whereas /tmp may be memory.
-            parent = paths.state_dir if paths.state_dir.is_dir() else None
-            with tempfile.TemporaryDirectory(prefix="snapshot-", dir=parent) as scratch:
-                export(snapshot := Path(scratch, "model"))
+            with snapshot_path(paths) as snapshot:
+                export(snapshot)
                 return _with_template(_from_export(snapshot, device), trust_template)
         return _with_template(source, trust_template)
     except NotRunningError as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,6 +18,7 @@ from murmura.node.cli.model_options import compute_options, load_settings
 from murmura.node.cli.options import F, dataset_options, json_option, node_options, print_json
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
 from murmura.node.host.paths import Paths
+from murmura.node.run.snapshot import snapshot_path
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
@@ -178,10 +178,7 @@ def _export(
     if named is not None and state_dir_of(named) is None:
         yield named
         return
-    # The state directory is on a disk, whereas /tmp may be memory.
-    parent = paths.state_dir if paths.state_dir.is_dir() else None
-    with tempfile.TemporaryDirectory(prefix="snapshot-", dir=parent) as scratch:
-        path = Path(scratch, "model")
+    with snapshot_path(paths) as path:
         if named is not None:
             export_file(path, named, paths.state_dir)
         elif step is None:

@@ -276,6 +276,7 @@ def _takes_all_back(self: Returning, now_s: float, memories: Any, seen: Any, off
     """A node that comes back takes whatever it has ever had."""
     _restore(self, now_s, memories, seen, offers)
     self.ours = {uid: offer.epoch for uid, offer in offers.items() if offer.host == self.me}
+    self._generations |= {uid: {generation} for uid, generation in self.ours.items()}
 
 
 def _forgets_successors(self: Placement, event: HandedOver) -> Any:

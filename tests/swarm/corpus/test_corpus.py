@@ -40,7 +40,7 @@ def test_the_order_is_part_of_the_format():
 
 
 def test_each_pass_has_every_training_example_once_in_a_new_order(tmp_path, base):
-    run = new(write_rows(tmp_path / "faq.jsonl", faq(50)), base)
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(50)), base, teach="skill")
     corpus, batches = open_text(run), open_task(run).batches(0, salt=b"peer")
     training, validation = rows_of(corpus, corpus.training), rows_of(corpus, corpus.validation)
     seen = [tuple(row[row >= 0].tolist()) for step in range(24) for row in batches(step).x]
@@ -64,13 +64,17 @@ def test_windows_of_bytes_do_not_overlap_within_a_pass_or_touch_validation_text(
 
 def test_copies_of_validation_examples_are_not_trained_on(tmp_path, base, capsys):
     shouted = [{key: text.upper() for key, text in row.items()} for row in faq(20)]
-    corpus = open_text(new(write_rows(tmp_path / "a.jsonl", faq(20) + shouted), base))
+    corpus = open_text(
+        new(write_rows(tmp_path / "a.jsonl", faq(20) + shouted), base, teach="skill")
+    )
     assert (len(corpus.training), len(corpus.validation)) == (36, 2)
     assert "2 sequences left out" in capsys.readouterr().err
 
 
 def test_an_example_that_is_repeated_on_purpose_stays_in_training(tmp_path, base):
-    corpus = open_text(new(write_rows(tmp_path / "a.jsonl", faq(9) * 3 + faq(10)), base))
+    corpus = open_text(
+        new(write_rows(tmp_path / "a.jsonl", faq(9) * 3 + faq(10)), base, teach="skill")
+    )
     assert (len(corpus.training), len(corpus.validation)) == (36, 1)
 
 

@@ -1,12 +1,14 @@
 """Adapters that were trained on quantized weights are exported as the model that was validated."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import torch
 
 from murmura.node.history.model_card import write_credits
 from murmura.node.run.model import open_model
+from murmura.node.run.snapshot import snapshot_path
 from murmura.swarm.huggingface.network import WHOLE, build
 from murmura.swarm.learner.saving import describe, save_model
 from tests.swarm.corpus.runs import faq, new, write_rows
@@ -42,3 +44,6 @@ def test_exports_compute_what_training_did_unless_the_original_weights_are_wante
         assert any("--merged" in warning for warning in write_credits(path, run, 1, ())) == (
             not merge
         )
+    with snapshot_path(SimpleNamespace(state_dir=tmp_path)) as path:  # as for `murmura chat`
+        save_model(path, run, adapters, describe(run, 1))
+        assert write_credits(path, run, 1, ()) == []
