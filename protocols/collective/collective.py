@@ -713,6 +713,8 @@ class Collective:
         )
         self._follow_step()
         is_waiting = self.step >= self._schedule.steps and self._nothing_on_its_way()
+        # Polling again would keep a peer that has missed a round out of the final one.
+        is_waiting = is_waiting and not self._last_due()
         if is_waiting and self.progress.has_rounds and any(map(self._lacks_last, self.fragments)):
             self.progress.doubt(now_s)  # until the members' final round has ended
         for index, version in self.progress.rounds.items():

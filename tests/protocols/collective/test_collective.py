@@ -8,12 +8,19 @@ from collections import Counter
 import pytest
 
 from murmura.protocols.collective.collective import Collective
-from murmura.protocols.collective.events import BeginRound, StateFailed
+from murmura.protocols.collective.events import (
+    AskStatus,
+    BeginRound,
+    RoundBegun,
+    RoundMissed,
+    StateFailed,
+    StatusAnswered,
+)
 from murmura.protocols.collective.fragments import Schedule
-from murmura.protocols.collective.messages import RoundBegins
+from murmura.protocols.collective.messages import PeerStatus, RoundBegins
 from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.protocols.core import Received, Tick, Trained
+from murmura.protocols.core import ContactsFound, Received, Tick, Trained
 from murmura.protocols.ids import PeerID
 from tests.sim.collective.world import Node, World, peer
 
@@ -242,6 +249,27 @@ def test_who_was_alone_for_a_while_follows_the_others() -> None:
     world.run(600.0)
     assert len(lines(world)) == 1
     assert all(node.core.finished for node in present(world))
+
+
+def test_a_peer_that_has_missed_a_round_joins_a_final_round_that_waits_for_it() -> None:
+    core = Collective(
+        *(peer(0), CollectiveSpec(local_steps=10), Schedule(1, 10, 20)),
+        rng=random.Random(0),
+        founds=False,
+        kept=True,
+        step=20,
+        fragments=[Fragment(trained=20)],
+    )
+    core.handle(ContactsFound(0.0, (peer(1),)))
+    core.handle(RoundBegun(0.0, 0, finite=True))
+    core.handle(RoundMissed(0.0, 0, 20, may_count=False))
+    now_s = core.wake_at_s
+    assert core.handle(Tick(now_s)) == [AskStatus(peer(1))]
+    waiting = Fragment(trained=20)
+    waiting.begin(version=21, step=20)
+    waiting.round = "averaging"
+    effects = core.handle(StatusAnswered(now_s, peer(1), PeerStatus(20, (waiting.status,))))
+    assert [e.version for e in effects if isinstance(e, BeginRound)] == [21]
 
 
 def test_work_that_missed_the_last_round_is_averaged_with_those_who_have_none_left() -> None:
