@@ -124,11 +124,11 @@ def test_a_file_comes_in_pieces_from_all_who_have_it(tmp_path: Path) -> None:
 
 def test_what_came_before_a_break_is_not_fetched_again(tmp_path: Path) -> None:
     async def script(world: World) -> None:
-        given = GivenFiles()
+        given, rest = GivenFiles(), GivenFiles()  # the first may still be answering after the break
         path = tmp_path / "mine"
         path.write_bytes(CONTENT)
-        await given.offer(path, SHA256)
-        whole = given.answer
+        for files in (given, rest):
+            await files.offer(path, SHA256)
         served: list[object] = []
         third = trio.Event()
 
@@ -137,19 +137,18 @@ def test_what_came_before_a_break_is_not_fetched_again(tmp_path: Path) -> None:
                 third.set()
                 await trio.sleep_forever()
             served.append(incoming.message)
-            return await whole(incoming)
+            return await given.answer(incoming)
 
-        first, second = await world.donor(breaks), await world.donor(whole)
+        first, second = await world.donor(breaks), await world.donor(rest.answer)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(world.fetch, first)
             await third.wait()
             while not left(tmp_path).startswith(CONTENT[: 1 << 20]):  # noqa: ASYNC110 - no disk tells
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
-        before = given.bytes_given
         await world.fetch(second)
         assert world.got == CONTENT
-        assert given.bytes_given - before < len(CONTENT)
+        assert rest.bytes_given < len(CONTENT)
 
     play(tmp_path, script)
 
