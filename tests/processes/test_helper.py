@@ -35,7 +35,7 @@ def test_a_helper_founds_a_run_and_the_first_host_begins_it(tmp_path: Path) -> N
         swarm.wait_members(len(hosts), seen_by=hosts[0])
         swarm.wait_steps(3, seen_by=hosts[0])
         swarm.wait(lambda: helper_of(swarm)["step"] and helper_of(swarm)["waiting_for"] is None)
-        assert "helper: neither hosts nor trains" in helper.command("status").stdout
+        assert "state      helping" in helper.command("status").stdout
         assert swarm.check_history() > 0
 
 
