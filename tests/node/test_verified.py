@@ -11,6 +11,7 @@ from torch import Tensor
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification import audit
 from murmura.swarm.collective.mode import CollectiveMode
+from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.verified import VerifiedHolder
 from tests.node.nodes import World, invite_of
 from tests.node.security.test_banning import play
@@ -94,6 +95,17 @@ def test_a_member_that_cheats_only_in_the_last_round_is_banned(
 
     monkeypatch.setattr(VerifiedHolder, "outer_gradient", outer_gradient)
     monkeypatch.setattr(audit, "draw_pairs", lambda *args, **named: {})  # no lucky draw
+    step, arrived, everybody = CollectivePeer._train, set(), trio.Event()
+
+    async def step_together(self, wanted):
+        """A member that started late would miss the only round."""
+        arrived.add(self)
+        if len(arrived) == 4:
+            everybody.set()
+        await everybody.wait()
+        await step(self, wanted)
+
+    monkeypatch.setattr(CollectivePeer, "_train", step_together)
     one_round = RUN.replace("100000", "4").replace("= 0.2", "= 30.0").replace("= 2.0", "= 30.0")
 
     async def script(world: World) -> None:
