@@ -17,13 +17,13 @@ from murmura.node.evaluation.scoring import Results, Selection, measure, select
 from murmura.node.host.paths import Paths
 from murmura.node.run.last_run import last_data_of
 from murmura.node.run.model import open_model
+from murmura.node.serving.source import is_from_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.answers.matching import final_part, is_right
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
-from murmura.swarm.huggingface.saving import ABOUT
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.learner.preview import last_question
 
@@ -57,10 +57,8 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
     device, model = find_device(request.device), open_model(export)
     run = models.run_of(export, paths)
     if isinstance(model, TokenTextModel):
-        from_peers = (export / ABOUT).exists() or export.resolve().is_relative_to(
-            paths.state_dir.resolve()
-        )
-        model = models.with_chat_format(model, trusted=request.trust_template or not from_peers)
+        trusted = request.trust_template or not is_from_run(export, paths)
+        model = models.with_chat_format(model, trusted=trusted)
     rows = _rows(model, run, paths, request.files, display.say)
     chosen = {
         name: selection

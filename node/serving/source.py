@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -53,11 +54,10 @@ def open_source(
       export: writes the run's current model.
       trust_template: execute the chat template even if it came from a run.
     """
-    try:
+    with explained_errors("load", NodeError("there is not enough memory to load the model")):
         if path is not None:
             source = _from_export(path, device)
-            from_peers = path.resolve().is_relative_to(paths.state_dir.resolve())
-            trust_template |= not (from_peers or (path / ABOUT).exists())
+            trust_template |= not is_from_run(path, paths)
         elif (stages := open_stages(paths)) is not None:
             source = _from_stages(stages)
         else:
@@ -65,6 +65,18 @@ def open_source(
                 export(snapshot)
                 return _with_template(_from_export(snapshot, device), trust_template)
         return _with_template(source, trust_template)
+
+
+def is_from_run(path: Path, paths: Paths) -> bool:
+    """Tell whether a model may have come from peers, so that its chat template is untrusted."""
+    return path.resolve().is_relative_to(paths.state_dir.resolve()) or (path / ABOUT).exists()
+
+
+@contextmanager
+def explained_errors(verb: str, out_of_memory: NodeError) -> Iterator[None]:
+    """Turn a failure to open or use a model into a NodeError."""
+    try:
+        yield
     except NotRunningError as error:
         raise NotRunningError(
             "no node is running, and there is no stored model",
@@ -73,9 +85,9 @@ def open_source(
     except (DataError, DeviceError) as error:
         raise ConfigError(str(error)) from error
     except (MemoryError, torch.OutOfMemoryError) as error:
-        raise NodeError("there is not enough memory to load the model") from error
+        raise out_of_memory from error
     except OSError as error:
-        raise file_error(error, "cannot load the model") from error
+        raise file_error(error, f"cannot {verb} the model") from error
 
 
 def _with_template(source: Source, trusted: bool) -> Source:

@@ -16,15 +16,13 @@ from murmura.node.cli.commands.export import export_current
 from murmura.node.cli.commands.new import data_on_disk, model_on_disk
 from murmura.node.cli.model_options import compute_options, load_settings
 from murmura.node.cli.options import F, dataset_options, json_option, node_options, print_json
-from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
+from murmura.node.errors import ConfigError, NodeError
 from murmura.node.host.paths import Paths
 from murmura.node.run.snapshot import snapshot_path
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.places import beside
-from murmura.swarm.hosting.errors import DeviceError
 
 _PLACES: Final = ("state_dir", "runtime_dir", "config_file")
 _ROLES: Final = ("prompt", "answer", "system", "messages")
@@ -127,7 +125,10 @@ def command(
         places["state_dir"] = str(state_dir)
     files = _files(data, options)
     settings = load_settings(device=options["device"], threads=options["threads"], **places)
-    with _explained():
+    from murmura.node.serving.source import explained_errors
+
+    out_of_memory = NodeError("there is not enough memory", "try `murmura eval --batch 1`")
+    with explained_errors("evaluate", out_of_memory):
         if lists:
             _list(model, settings.paths, as_json=as_json)
             return
@@ -215,25 +216,6 @@ def _list(run_file: str | None, paths: Paths, *, as_json: bool) -> None:
         click.echo(source + one_line(row["text"]))
     if not rows:
         _say("This run holds out no rows.")
-
-
-@contextmanager
-def _explained() -> Iterator[None]:
-    import torch
-
-    try:
-        yield
-    except NotRunningError as error:
-        raise NotRunningError(
-            "no node is running, and there is no stored model",
-            "name an exported model, or train one with `murmura run`",
-        ) from error
-    except (DataError, DeviceError) as error:
-        raise ConfigError(str(error)) from error
-    except (MemoryError, torch.OutOfMemoryError) as error:
-        raise NodeError("there is not enough memory", "try `murmura eval --batch 1`") from error
-    except OSError as error:
-        raise file_error(error, "cannot evaluate the model") from error
 
 
 @contextmanager
