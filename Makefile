@@ -10,6 +10,10 @@ EXTRAS = import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["proj
 JOBS ?= $(shell expr $$(nproc) + 1)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
 QUICK := smoke or not (process or slow)
+# Collecting every file would take each worker half a minute. The journeys are longest, so they start first.
+MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir journeys | sort)
+# Tests start hundreds of Python processes, each of which would compile the sources again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help setup demo docs lint test test-journeys test-install test-all soak format clean
 
@@ -48,7 +52,8 @@ test: lint ## Lint, unit and trio tests, simulator regressions, one process test
 	$(PYTEST) -m "($(QUICK)) and not soak"
 
 test-journeys: setup ## The manual's commands, and the slower data-loss and security tests.
-	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak"
+	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
+	  --no-loadscope-reorder tests/journeys $(MARKED)
 
 test-install: setup ## Install the last commit with only its declared dependencies, and train.
 	$(BIN)/python -m benchmarks.first_run --json --any-speed
