@@ -90,8 +90,10 @@ def new_tuned_run(
         least=int(samples_min(sequences, teach) * tokens / sequences),
     )
     samples = total * sequences / tokens
-    is_short = samples < _SHORT_RUN_SAMPLES and not stages
-    batch = chosen.batch or min(sequences, BATCH // 2 if is_short else BATCH)
+    # Facts are short rows: a step on one or two of them takes almost as long as a step on four.
+    shares_facts = teach == "facts" and chosen.members > 1 and not own
+    is_halved = samples < _SHORT_RUN_SAMPLES and not (stages or shares_facts)
+    batch = chosen.batch or min(sequences, BATCH // 2 if is_halved else BATCH)
     steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"

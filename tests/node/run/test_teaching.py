@@ -85,6 +85,15 @@ def test_rate_batch_and_members_are_options(tmp_path, model, flags, capsys):
     assert (run.optimizer.lr, run.training.batch, run.table.peers_to_start) == (3.25e-5, 6, 3)
 
 
+@pytest.mark.parametrize(
+    ("flags", "batch"),
+    [("", 4), ("--members 2", 8), ("--members 2 --own-data", 4), ("--members 2 --teach skill", 4)],
+)
+def test_members_that_share_facts_get_a_larger_batch(tmp_path, model, flags, batch, capsys):
+    data = write_rows(tmp_path / "faq.jsonl", faq(40))
+    assert written(capsys, data, "--model", model, *flags.split()).training.batch == batch
+
+
 def test_a_pipeline_waits_for_its_members_by_stage(tmp_path, model, capsys):
     data = write_rows(tmp_path / "faq.jsonl", faq(20))
     run = written(capsys, data, "--model", model, "--stages", 2, "--members", 4, "--batch", 3)
