@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.evaluation import models
+from murmura.node.evaluation.listing import question_text
 from murmura.node.evaluation.rows import Rows, file_rows, run_rows
 from murmura.node.evaluation.scoring import Results, Selection, measure, select
 from murmura.node.host.paths import Paths
@@ -25,7 +26,6 @@ from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.huggingface.text_model import TokenTextModel
-from murmura.swarm.learner.preview import last_question
 
 _LOSS_MAX: Final = 700.0
 """The perplexity of a higher loss is not a finite float."""
@@ -133,8 +133,7 @@ def _rows(
 def _question_text(model: models.Model, question: Question) -> str:
     assert isinstance(model, TokenTextModel)
     assert model.chat is not None
-    prompt = model.tokenizer.decode(question.prompt, skip_special_tokens=False)
-    return last_question(prompt, model.chat).strip()
+    return question_text(question, model.tokenizer, model.chat)
 
 
 def _report(

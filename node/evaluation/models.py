@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.evaluation.rows import Tokenizing
@@ -17,6 +17,7 @@ from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.chat.derive import derive_format
 from murmura.swarm.chat.probes import TOOL_CALL
 from murmura.swarm.corpus.encoding import ByteEncoder, TokenEncoder, Vocabulary
+from murmura.swarm.corpus.survey import DEFAULT_LIMITS
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
 from murmura.swarm.huggingface.folder import has_weights, read_json
@@ -28,8 +29,6 @@ from murmura.swarm.state.export import read_export
 from murmura.swarm.state.text_model import TextModel
 
 Model: TypeAlias = TextModel | TokenTextModel
-_CONVERSATION_TOKENS: Final = 4096
-_TEXT_TOKENS: Final = 512
 
 
 def run_of(export: Path, paths: Paths) -> RunSpec | None:
@@ -96,6 +95,6 @@ def tokenizing_of(model: Model, run: RunSpec | None) -> Tokenizing:
     return Tokenizing(
         encoder=TokenEncoder(tokens, load_tokenizer(model.folder), model.chat),
         chat=model.chat,
-        conversation_tokens=min(model.context, max(trained, _CONVERSATION_TOKENS)),
-        text_tokens=min(model.context, trained or _TEXT_TOKENS),
+        conversation_tokens=min(model.context, max(trained, DEFAULT_LIMITS.conversation)),
+        text_tokens=min(model.context, trained or DEFAULT_LIMITS.text),
     )

@@ -29,16 +29,13 @@ from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.run.training import Goal
 from murmura.protocols.schema import SchemaError, decode, default_of, encode
-from murmura.swarm.corpus.survey import Limits, Survey, format_for_members, survey
+from murmura.swarm.corpus.survey import DEFAULT_LIMITS, Limits, Survey, format_for_members, survey
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.datasets.report import Report
 from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.huggingface.folder import GGUF_SUFFIX, end_tokens, weight_files
 from murmura.swarm.huggingface.stopping import answer_ends
 
-_CONVERSATION_TOKENS: Final = 4096
-_TEXT_TOKENS: Final = 512
-"""Default limits. Memory grows with the length of a sequence."""
 _GOALS: Final = {
     "facts": "Teaching facts ({how}): rows are repeated until the model knows them. If it should"
     " learn to handle new inputs instead, use `murmura new PATH --teach skill`",
@@ -239,8 +236,8 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
     if choices.context > positions:
         raise DataError(f"a context of {choices.context} exceeds the model's {positions} positions")
     limits = Limits(
-        conversation=choices.context or min(positions, _CONVERSATION_TOKENS),
-        text=choices.context or min(positions, _TEXT_TOKENS),
+        conversation=choices.context or min(positions, DEFAULT_LIMITS.conversation),
+        text=choices.context or min(positions, DEFAULT_LIMITS.text),
     )
     return model, has_weights, limits
 

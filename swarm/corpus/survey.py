@@ -49,6 +49,10 @@ class Limits:
     text: int
 
 
+DEFAULT_LIMITS: Final = Limits(conversation=4096, text=512)
+"""For a Hugging Face model. Memory grows with the length of a sequence."""
+
+
 @dataclass(frozen=True, slots=True)
 class Survey:
     data: ExamplesSpec
