@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from murmura.node.control.local import MURMURA, LocalNode
 
-_TIMEOUT_S: Final = 1200.0
+_STALLED_S: Final = 1200.0
 FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")
 
 
@@ -49,11 +49,14 @@ def train(folder: Path, datasets: Mapping[str, Path], *options: str) -> dict[str
 
 
 def finish(node: LocalNode) -> dict[str, Any]:
-    deadline_s = time.monotonic() + _TIMEOUT_S
+    """Return the mode's status at the end. Raises TimeoutError if the run stays at one step."""
+    step, deadline_s = None, time.monotonic() + _STALLED_S
     while time.monotonic() < deadline_s:
         status = node.ask("status", timeout_s=60.0)
         section: dict[str, Any] = status["services"].get(status["run"]["mode"], {})
         if section.get("finished"):
             return section
+        if section.get("step") != step:
+            step, deadline_s = section.get("step"), time.monotonic() + _STALLED_S
         time.sleep(1.0)
     raise TimeoutError(f"a daemon has not finished: {node.tail()}")
