@@ -141,7 +141,9 @@ def _training_facts(progress: Progress) -> Iterator[str]:
         yield f"step {progress.step}" + (f" of {progress.steps}" if progress.steps else "")
     if progress.loss is not None:
         yield f"loss {progress.loss:.4g}"
-    if progress.samples_per_second is not None:
+    if progress.finished:
+        yield "finished: `murmura export PATH` writes the model"
+    elif progress.samples_per_second is not None:
         yield f"{progress.samples_per_second:.4g} samples/s"
 
 

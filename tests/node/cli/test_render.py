@@ -131,6 +131,8 @@ def test_contributions_and_the_latest_amendment_are_shown() -> None:
         r"accepted   a\x1b 4,096 tokens (+64 unconfirmed)",
         "amendment  2 at step 2,000: more steps",
     ]
+    row["accepted"] = 0
+    assert r"accepted   a\x1b 64 tokens (self-reported)" in status_lines(report)
 
 
 def test_a_suspended_member_is_named() -> None:
