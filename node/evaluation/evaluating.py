@@ -80,7 +80,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
             }
 
     base = models.base_of(export, model, run) if request.before else None
-    after, before = results("after tuning" if base else "evaluating", model), None
+    after, before = results("evaluating after tuning" if base else "evaluating", model), None
     questions = {
         q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
     }
@@ -90,7 +90,7 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
         stops = tuple(model.language_model().stops)
         del model  # so that one model at a time is in memory
         gc.collect()
-        before = results("before tuning", models.open_base(base, stops))
+        before = results("evaluating before tuning", models.open_base(base, stops))
     elif request.before and model.run and isinstance(model, TokenTextModel):
         display.say(
             "This node has no model from before tuning; `murmura eval MODEL DATA` scores any"

@@ -83,7 +83,7 @@ def file_rows(
     try:
         return _read(last, tokenizing, trained, say)
     except DataError as error:
-        raise DataError(_NEW_HINT.sub(r"`murmura eval DATA \1`", str(error))) from error
+        raise DataError(_NEW_HINT.sub(r"`\1`", str(error))) from error
 
 
 def _readings(files: LocalFiles, run: RunSpec | None) -> Iterator[LocalFiles]:

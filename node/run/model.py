@@ -24,9 +24,11 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
     file = Path(path).expanduser()
     if file.is_dir():
         return _open_folder(file)
-    hint = "`murmura export model.safetensors` writes one while a node trains"
+    hint = "`murmura export PATH` writes a model"
     if not file.is_file():
-        raise ConfigError(f"there is no file {file}", f"{hint}; `murmura chat` needs no export")
+        raise ConfigError(
+            f"there is no file or directory {file}", f"{hint}; `murmura chat` needs no export"
+        )
     try:
         about, tensors = read_export(file)
         if "model" not in about:

@@ -41,10 +41,10 @@ def beside(pattern: str, folder: Path | None) -> str:
     if folder is None or pattern.startswith(("{stdlib}", "~")) or Path(pattern).is_absolute():
         return ""
     there = str(folder.absolute() / pattern)
-    return "" if _names_any(pattern) or not _names_any(there) else there
+    return "" if names_any(pattern) or not names_any(there) else there
 
 
-def _names_any(pattern: str) -> bool:
+def names_any(pattern: str) -> bool:
     """Look no further than the first file: a pattern may name a whole machine."""
     root, below = _split(taken_literally(pattern))
     try:

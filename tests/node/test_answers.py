@@ -7,6 +7,7 @@ import shutil
 import pytest
 import torch
 
+from murmura.node.assembly.status import one_line
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.entry import run as cli
 from murmura.node.run.last_run import keep_last_run
@@ -48,7 +49,7 @@ def finish(folder, exports=()):
         await world.nursery.start(node.checkpoints.run)
         keep_last_run(node.config, node.paths, node.run.run_id)
         service = await train(world, node)
-        found.update(await until(service, finished))
+        found.update(await until(service, finished), line=one_line(node))
         for name, options in dict(exports).items():
             found[name] = await service.export(folder / name, options)
 
@@ -97,6 +98,10 @@ def test_status_has_the_score_and_both_samples_but_no_advice_against_the_facts(t
     assert "newest model" in status["best"]["warnings"][0]
 
 
+def test_the_log_says_that_the_run_has_finished(taught):
+    assert taught[1]["line"].endswith("finished: `murmura export PATH` writes the model")
+
+
 def test_the_model_card_has_the_score_also_after_the_node_has_stopped(taught, murmura, tmp_path):
     assert "newest model" in murmura("export", tmp_path / "offline", "--best")
     for export in (taught[0] / "tuned", tmp_path / "offline"):
@@ -127,7 +132,7 @@ def test_eval_tells_the_rows_of_other_files_apart(taught, murmura, tmp_path):
     lines = ["Frage;Antwort", "u?;apples", "q?;Zanzibar", "new\x1b[2J?;geese geese geese"]
     (data := tmp_path / "more.csv").write_text("\r\n".join(lines), "utf-8-sig")
     columns = "--prompt-column", "Frage", "--answer-column", "Antwort"
-    assert "`murmura eval DATA --prompt-column" in murmura("eval", data, code=78)
+    assert "`--prompt-column NAME --answer-column NAME`" in murmura("eval", data, code=78)
     result = murmura("eval", data, *columns, "--json")
     assert counts(result) == {"taught": (0, 1, 1), "held_out": (0, 0, 1), "new": (0, 0, 1)}
     assert "\x1b" not in murmura("eval", data, *columns)
@@ -136,6 +141,14 @@ def test_eval_tells_the_rows_of_other_files_apart(taught, murmura, tmp_path):
     assert counts(result) == {"data": (None, 1, 3)}
     assert "name a dataset" in murmura("eval", taught[0] / "tuned", code=78, **elsewhere)
     assert "no stored model" in murmura("eval", code=3, **elsewhere)
+
+
+def test_eval_names_a_mistake_in_its_arguments(taught, murmura, tmp_path):
+    tuned, data, missing = taught[0] / "tuned", taught[0] / "data/train.jsonl", tmp_path / "tunde"
+    assert "MODEL comes before DATA" in murmura("eval", data, tuned, code=2)
+    assert f"there is no file or directory {missing}" in murmura("eval", missing, data, code=78)
+    for arguments in ([missing], [tuned, missing]):
+        assert f"there are no files at {missing}" in murmura("eval", *arguments, code=78)
 
 
 def test_eval_uses_the_stored_tokens_when_the_files_are_gone(taught, murmura, tmp_path):

@@ -22,7 +22,7 @@ from murmura.node.run.snapshot import snapshot_path
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
-from murmura.swarm.data.places import beside
+from murmura.swarm.data.places import beside, names_any
 
 _PLACES: Final = ("state_dir", "runtime_dir", "config_file")
 _ROLES: Final = ("prompt", "answer", "system", "messages")
@@ -38,9 +38,16 @@ def _arguments(function: F) -> F:
     def wrapper(*, model: str | None, data: str | None, **params: Any) -> Any:
         if model is not None and data is None and not _is_model(Path(model).expanduser()):
             model, data = None, model
+        elif model is not None and data is not None and _are_swapped(model, data):
+            raise click.UsageError(f"{shown(data)} is a model: MODEL comes before DATA")
         return function(model=model, data=data, **params)
 
     return wrapper  # type: ignore[return-value]
+
+
+def _are_swapped(model: str, data: str) -> bool:
+    first, second = Path(model).expanduser(), Path(data).expanduser()
+    return first.exists() and not _is_model(first) and _is_model(second)
 
 
 def _is_model(path: Path) -> bool:
@@ -164,6 +171,11 @@ def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
             raise click.UsageError("columns, --subset and --encoding apply only to DATA")
         return None
     table["pattern"] = str(Path(data_on_disk(data, options["subset"])).expanduser())
+    if not names_any(table["pattern"]):
+        raise ConfigError(
+            f"there are no files at {shown(data)}",
+            "check the path; a model has to be written first, with `murmura export PATH`",
+        )
     try:
         return decode(LocalFiles, table | {"columns": columns if any(columns.values()) else None})
     except SchemaError as error:
