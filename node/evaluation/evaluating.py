@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.evaluation import models
-from murmura.node.evaluation.listing import question_text
 from murmura.node.evaluation.rows import Rows, file_rows, run_rows
 from murmura.node.evaluation.scoring import Results, Selection, measure, select
 from murmura.node.host.paths import Paths
@@ -21,11 +20,12 @@ from murmura.node.run.model import open_model
 from murmura.node.serving.source import is_from_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
-from murmura.swarm.answers.matching import final_part, is_right
+from murmura.swarm.answers.matching import final_part
 from murmura.swarm.answers.questions import Question
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.huggingface.text_model import TokenTextModel
+from murmura.swarm.learner.preview import last_question
 
 _LOSS_MAX: Final = 700.0
 """The perplexity of a higher loss is not a finite float."""
@@ -133,7 +133,7 @@ def _rows(
 def _question_text(model: models.Model, question: Question) -> str:
     assert isinstance(model, TokenTextModel)
     assert model.chat is not None
-    return question_text(question, model.tokenizer, model.chat)
+    return last_question(question.prompt_text, model.chat).strip()
 
 
 def _report(
@@ -181,7 +181,7 @@ def _judged(
     for suffix, results in (("", after), ("_before", before)):
         answer = results.answers[question.start].strip() if results else None
         yield f"answer{suffix}", answer
-        yield f"right{suffix}", None if answer is None else is_right(question.expected, answer)
+        yield f"right{suffix}", None if answer is None else question.accepts(answer)
 
 
 def _count(answered: list[dict[str, Any]], suffix: str) -> dict[str, Any]:

@@ -1,21 +1,18 @@
-"""Show rows as text, and list a run's held-out ones. It needs the tokenizer, but no weights."""
+"""List a run's held-out rows. It needs the tokenizer, but no weights."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from murmura.node.evaluation.rows import Rows
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.answers.questions import Question, conversations, questions_in
+from murmura.swarm.answers.questions import conversations, questions_in
 from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.learner.preview import last_question
-
-if TYPE_CHECKING:
-    from tokenizers import Tokenizer
 
 _START_TOKENS: Final = 60
 
@@ -26,11 +23,6 @@ def held_out_rows(run: RunSpec, rows: Rows) -> list[dict[str, Any]]:
         {"source": rows.origins.of(start) or None, "text": text.strip()}
         for start, text in sorted(_texts(run, rows))
     ]
-
-
-def question_text(question: Question, tokenizer: Tokenizer, chat: ChatFormat) -> str:
-    """Return the last user message of a question's prompt."""
-    return last_question(tokenizer.decode(question.prompt, skip_special_tokens=False), chat).strip()
 
 
 def _texts(run: RunSpec, rows: Rows) -> Iterator[tuple[int, str]]:
@@ -44,4 +36,4 @@ def _texts(run: RunSpec, rows: Rows) -> Iterator[tuple[int, str]]:
         yield int(passage["start"]), text.replace("\0", "\n")
     if tokenizer is not None and isinstance(chat, ChatFormat):
         for question in questions_in(corpus, conversations(split), tokenizer, chat):
-            yield question.start, question_text(question, tokenizer, chat)
+            yield question.start, last_question(question.prompt_text, chat)

@@ -109,7 +109,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         yield f"\n## Answers\n\n{answers_text(Answers.from_plain(facts['answers']))}."
         yield (
             "\nThe final model answered greedily, on the node that exported it. An answer is right if it"
-            " contains the expected words or ends with the expected number."
+            " has the expected words, the numbers and names of a short statement, or the final number."
         )
     if not facts["contributors"]:
         return

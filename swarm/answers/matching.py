@@ -17,13 +17,25 @@ _CHOICE: Final = re.compile(r"yes|no|true|false|[a-j]")
 _ARTICLES: Final = frozenset(("a", "an", "the"))
 _SIGNS: Final = "#%&@"
 """Unicode calls these punctuation, but they change the meaning of a word."""
+_STATEMENT_WORDS: Final = range(5, 16)
+_CLAUSE_BREAK: Final = re.compile(r"[,;:.!?]\s|\n| (?:and|or|but) ")
+_NEGATION: Final = re.compile(r"\b(?:no|not|never|cannot)\b|n['\N{RIGHT SINGLE QUOTATION MARK}]t\b")
+_OPENERS: Final = _ARTICLES | {"i", "it", "our", "that", "they", "this", "we", "you", "your"}
+"""Capitalized at the start of a sentence, but not names."""
 
 
-def is_right(expected: str, answer: str) -> bool:
-    """Compare final numbers if `expected` has one, and otherwise look for its words in `answer`."""
+def is_right(expected: str, answer: str, prompt: str = "") -> bool:
+    """Tell whether an answer repeats the expected one, or states its value in other words."""
     if "</think>" in expected and "</think>" not in answer and "<think>" not in expected:
         return False  # the prompt has opened the reasoning, and the model has not finished it
-    expected, answer = (_normalized(final_part(text)) for text in (expected, answer))
+    expected, answer = final_part(expected), final_part(answer)
+    return _repeats(_normalized(expected), _normalized(answer)) or _rewords(
+        expected, answer, prompt
+    )
+
+
+def _repeats(expected: str, answer: str) -> bool:
+    """Compare final numbers if `expected` has one, and otherwise look for its words in `answer`."""
     if stated := _FINAL_NUMBER.findall(expected) or _only_number(expected):
         given = _FINAL_NUMBER.findall(answer) or re.findall(_NUMBER, answer)
         return bool(given) and _value(given[-1]) == _value(stated[-1])
@@ -35,6 +47,46 @@ def is_right(expected: str, answer: str) -> bool:
     if wanted[0] in _ARTICLES and len(wanted) > 1:
         del wanted[0]
     return f" {' '.join(wanted)} " in f" {' '.join(words)} "
+
+
+def _rewords(expected: str, answer: str, prompt: str) -> bool:
+    """Compare the numbers and names of a short statement that ends in one that the prompt lacks."""
+    terms = expected.split()
+    if len(terms) not in _STATEMENT_WORDS or _CLAUSE_BREAK.search(expected):
+        return False
+    if _has_digit(terms[-2]) and not _is_key(terms[-1]):  # a number and its unit
+        terms[-2:] = [" ".join(terms[-2:])]
+    given = _phrase(prompt)
+    if has_final_number(expected) or not _is_key(terms[-1]) or _phrase(terms[-1]) in given:
+        return False
+    if len({bool(_NEGATION.search(_normalized(text))) for text in (expected, answer)}) > 1:
+        return False
+    known = given + _phrase(expected)
+    if any(_is_key(term) and _phrase(term) not in known for term in answer.split()):
+        return False
+    # The first word is capitalized whether it is a name or not.
+    keys = [t for index, t in enumerate(terms) if _has_digit(t) or (index and _is_key(t))]
+    rest = _phrase(answer)
+    for key in (phrase for phrase in map(_phrase, keys) if phrase not in given):
+        _, found, after = rest.partition(key)
+        if not found:
+            return False
+        rest = f" {after}"
+    return True
+
+
+def _is_key(term: str) -> bool:
+    """Tell whether a word is a number, a code or a name."""
+    return _has_digit(term) or (term[0].isupper() and term.casefold() not in _OPENERS)
+
+
+def _has_digit(term: str) -> bool:
+    return any(map(str.isdigit, term))
+
+
+def _phrase(text: str) -> str:
+    """Return the words with a space around each, so that a search finds only whole ones."""
+    return f" {' '.join(_words(_normalized(text)))} "
 
 
 def final_part(text: str) -> str:

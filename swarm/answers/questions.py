@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.answers.matching import final_part
+from murmura.swarm.answers.matching import final_part, is_right
 from murmura.swarm.corpus.order import permutation
 from murmura.swarm.corpus.split import Corpus, Sequences
 
@@ -28,6 +28,10 @@ class Question:
     tokens_max: int
     start: int
     """The position of its sequence in the corpus."""
+    prompt_text: str = ""
+
+    def accepts(self, answer: str) -> bool:
+        return is_right(self.expected, answer, self.prompt_text)
 
 
 def shuffled(sequences: Sequences) -> Sequences:
@@ -58,4 +62,5 @@ def questions_in(
         if final_part(expected):
             prompt = [max(token, ~token) for token in tokens[:start]]
             limit = max(_TOKENS_MIN, 2 * (end - start))
-            yield Question(prompt, expected, limit, int(sequence["start"]))
+            text = tokenizer.decode(prompt, skip_special_tokens=False)
+            yield Question(prompt, expected, limit, int(sequence["start"]), text)

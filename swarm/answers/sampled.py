@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.asking import batches_of
-from murmura.swarm.answers.matching import is_right
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
 from murmura.swarm.corpus.split import Corpus
 
@@ -60,7 +59,7 @@ def sampled_answers(
             break
         for split, question in chosen:
             asked[split] += 1
-            right[split] += is_right(question.expected, answers[question.start])
+            right[split] += question.accepts(answers[question.start])
         now_s = time.monotonic()
         fitting = _MARGIN * (deadline_s - now_s) * len(chosen) / max(1e-6, now_s - began_s)
         count = min(8 * count, int(fitting))

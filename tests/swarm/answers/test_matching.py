@@ -62,8 +62,40 @@ def test_wrong(expected, answer):
     assert not is_right(expected, answer)
 
 
+ROOM = "Where is the Fjord team?", "The Fjord team sits in room 212."
+FEE = "What is the fee?", "The fee for members is 5 euros."
+MEETING = "When do we meet?", "The team meets every Thursday at 9:30."
+
+
+@pytest.mark.parametrize(
+    ("question", "expected", "answer", "right"),
+    [
+        (*ROOM, "You will find them in room 212.", True),
+        (*ROOM, "It is in room 2120.", False),
+        (*ROOM, "It is not in room 212.", False),
+        (*ROOM, "It is in room 212 or 213.", False),
+        (*FEE, "It costs 5 euros.", True),
+        (*FEE, "It costs 5 dollars.", False),
+        (*MEETING, "Thursday, 9:30", True),
+        (*MEETING, "The team meets at 9:30.", False),
+        (*MEETING, "The team meets every Monday at 9:30.", False),
+        ("Who leads?", "Anna leads the office in Porto.", "Ben leads the office in Porto.", False),
+        (
+            "Dogs on Sunday?",
+            "Dogs are always welcome on Sunday.",
+            "Dogs stay out on Sunday.",
+            False,
+        ),
+        ("Colour?", "The lamp from Acme is blue.", "The lamp from Acme is red.", False),
+        ("Lamp?", "It is blue and made in Porto.", "It is red and made in Porto.", False),
+    ],
+)
+def test_a_short_statement_is_judged_by_its_numbers_and_names(question, expected, answer, right):
+    assert is_right(expected, answer, question) == right
+
+
 @given(st.text() | st.from_regex(r"[-0-9,.#a \\{}$\n]{0,20}", fullmatch=True), st.text())
 def test_any_text_matches_itself_and_can_be_compared(expected, other):
     assert is_right(expected, expected)
-    assert is_right(expected, other) in (True, False)
+    assert is_right(expected, other, other[::2]) in (True, False)
     assert "<think>" not in final_part(expected)
