@@ -29,6 +29,8 @@ from tests.swarm.corpus.runs import edited
 pytestmark = pytest.mark.trio
 
 BATCH, CONTEXT, STEPS = 4, 16, 24
+PATIENT_S = 10.0
+"""A planned time per sample that no peer exceeds. One that is late for the last round skips samples."""
 
 
 def write_run(folder, *, steps=STEPS, peers=1, tail="", **keys):
@@ -101,7 +103,7 @@ async def finish_alone(world):
 def test_two_peers_train_each_sample_once_and_export_one_model(tmp_path, steps):
     write_run(tmp_path, peers=2)
     steps.pause_s, statuses = lambda step: 0.1, []
-    steps.sample_s = 10.0  # a peer that is late for the last round would leave samples untrained
+    steps.sample_s = PATIENT_S
 
     async def script(world):
         node, first = await start(world, "one")
@@ -141,6 +143,7 @@ def test_members_evaluate_the_same_states(tmp_path, steps, monkeypatch):
 
 def test_a_late_joiner_takes_a_share(tmp_path, steps):
     write_run(tmp_path, steps=48)
+    steps.sample_s = PATIENT_S
     steps.pause_s = lambda step: 0.5 if len(steps.positions) < 2 else 0.0
 
     async def script(world):
@@ -242,6 +245,7 @@ def test_a_run_starts_from_the_checkpoint_of_another(tmp_path, steps):
     folder = next(tmp_path.glob(f"one/**/{run_id}/{FOLDER}"))
     final, *_ = whole_starts(run_id, scan(folder, run_id)[0], ("outer",))
     write_run(tmp_path, tail=start_table(dataclasses.asdict(final)))
+    steps.sample_s = PATIENT_S
 
     async def script(world):
         await finish(world, *await start_pair(world))
