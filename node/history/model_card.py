@@ -109,7 +109,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         yield f"\n## Answers\n\n{answers_text(Answers.from_plain(facts['answers']))}."
         yield (
             "\nThe final model answered greedily, on the node that exported it. An answer is right if it"
-            " has the expected words, the numbers and names of a short statement, or the final number."
+            " has the expected words, the names and values of a short statement, or the final number."
         )
     if not facts["contributors"]:
         return

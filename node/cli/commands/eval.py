@@ -117,7 +117,7 @@ def command(
     Face Hub name; by default it is this node's model. DATA is any dataset that `murmura new` reads;
     by default it is the data of the model's run. Plain text is scored by loss and perplexity.
 
-    An answer is right if it has the expected words, the numbers and names of a short statement, or
+    An answer is right if it has the expected words, the names and values of a short statement, or
     the final number; see `murmura help evaluation`.
     """
     if sum((model is not None, step is not None, best)) > 1:
