@@ -46,7 +46,7 @@ def _repeats(expected: str, answer: str) -> bool:
         return words[:1] == wanted
     if wanted[0] in _ARTICLES and len(wanted) > 1:
         del wanted[0]
-    return f" {' '.join(wanted)} " in f" {' '.join(words)} "
+    return _padded(wanted) in _padded(words)
 
 
 def _rewords(expected: str, answer: str, prompt: str) -> bool:
@@ -85,8 +85,12 @@ def _has_digit(term: str) -> bool:
 
 
 def _phrase(text: str) -> str:
-    """Return the words with a space around each, so that a search finds only whole ones."""
-    return f" {' '.join(_words(_normalized(text)))} "
+    return _padded(_words(_normalized(text)))
+
+
+def _padded(words: list[str]) -> str:
+    """Put a space around each word, so that a search finds only whole ones."""
+    return f" {' '.join(words)} "
 
 
 def final_part(text: str) -> str:
