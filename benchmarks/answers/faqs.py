@@ -61,6 +61,26 @@ _TEAM_FACTS: Final = (
      "where do {} expenses go", "{} team cost centre", "which account pays for the {} team"),
 )  # fmt: skip
 
+_EXHIBITS: Final = (
+    *("Copper Kettle", "Glass Compass", "Walnut Loom", "Harbour Bell", "Salt Map"),
+    *("Winter Flute", "Marble Owl", "Paper Crown", "Iron Lantern", "Silk Banner"),
+)
+_ISLANDS: Final = "Malta Crete Sicily Gotland Madeira Cyprus Corsica Java Tasmania Zanzibar"
+_EXHIBIT_FACTS: Final = (
+    ("It came to us in {}. Our guides will gladly tell you more.",
+     "Hello! Could you tell me when the museum acquired the {}?",
+     "Since when has the {} been in your collection?", "When did the {} arrive?",
+     "Good morning, in which year did you get the {}?"),
+    ("Certainly: it weighs {} grams, without its display case.",
+     "My daughter would like to know how heavy the {} is.",
+     "Do you know the weight of the {}?", "How much does the {} weigh?",
+     "We were wondering about the weight of the {}."),
+    ("It was found on {}, and was restored in our own workshop.",
+     "I saw the {} yesterday. Where was it discovered?",
+     "Could you say where the {} was found?", "Where does the {} come from?",
+     "On which island did they find the {}, please?"),
+)  # fmt: skip
+
 
 def shop(rng: random.Random) -> list[Fact]:
     """40 facts about products, with answers of a word or two."""
@@ -95,6 +115,21 @@ def handbook(rng: random.Random) -> list[Fact]:
     ]
 
 
+def museum(rng: random.Random) -> list[Fact]:
+    """30 facts about exhibits, with polite questions and answers that do not repeat their subject."""
+    count = len(_EXHIBITS)
+    values = (
+        [str(year) for year in rng.sample(range(1880, 2020), count)],
+        [str(grams) for grams in rng.sample(range(150, 990), count)],
+        rng.sample(_ISLANDS.split(), count),
+    )
+    return [
+        Fact(tuple(q.format(exhibit) for q in questions), answer.format(value), value)
+        for (answer, *questions), column in zip(_EXHIBIT_FACTS, values, strict=True)
+        for exhibit, value in zip(_EXHIBITS, column, strict=True)
+    ]
+
+
 def write_table(path: Path, rows: Sequence[tuple[str, str]]) -> Path:
     """Write questions and answers as columns of a .csv file, or as messages in a .jsonl file."""
     with path.open("w", encoding="utf-8", newline="") as file:
@@ -113,6 +148,7 @@ def write_table(path: Path, rows: Sequence[tuple[str, str]]) -> Path:
 FAQS: Final[dict[str, tuple[Callable[[random.Random], list[Fact]], str]]] = {
     "shop": (shop, ".csv"),
     "handbook": (handbook, ".jsonl"),
+    "museum": (museum, ".csv"),
 }
 """Each with the suffix of its files."""
 

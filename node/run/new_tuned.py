@@ -110,7 +110,7 @@ def new_tuned_run(
         evaluation = _FACTS.format(every=every)
     else:
         evaluation = evaluation_keys(every, batch, None if own else validation_sequences)
-    rate = chosen.lr or f"{_rate(model, steps) if has_weights else 1e-3:.2g}"
+    rate = chosen.lr or f"{_rate(model, steps, batch, teach) if has_weights else 1e-3:.2g}"
     return f"""\
 {head_of(name, data, comments, mode=mode)}
 [model]               # {model.parameters / 1e6:,.1f} million parameters; {origin}
@@ -137,14 +137,16 @@ weight_decay = {0.01 if has_weights else 0.1}
 {table}"""
 
 
-def _rate(model: HuggingFaceSpec, steps: int) -> float:
+def _rate(model: HuggingFaceSpec, steps: int, batch: int, teach: Goal) -> float:
     """Larger models and longer runs need lower rates."""
-    by_length = max(0.25, min(1.0, math.sqrt(100 / steps)))
+    if teach == "facts" and model.lora:
+        # A longer run has more facts, not more passes, and a larger batch gives each less weight.
+        by_run = math.sqrt(min(batch, BATCH) / (BATCH // 2))
+    else:
+        by_run = max(0.25, min(1.0, math.sqrt(100 / steps)))
     by_depth = min(1.0, math.sqrt(6 / model.layers))
     return (
-        (_LORA_RATE * by_depth if model.lora else _FULL_RATE)
-        * min(1.0, 768 / model.width)
-        * by_length
+        (_LORA_RATE * by_depth if model.lora else _FULL_RATE) * min(1.0, 768 / model.width) * by_run
     )
 
 
