@@ -39,7 +39,6 @@ from murmura.protocols.collective.events import (
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.messages import (
     Joining,
-    Leaving,
     Overtaken,
     PeerStatus,
     RoundBegins,
@@ -267,13 +266,10 @@ class AdaptiveCollective(Collective):
                 return ()
             case Overtaken(0, line) if self.is_outside and event.peer in self._members():
                 return () if line in self._fragment.lines else self._cancel(0)
-            case Leaving() if self._waits_only_for(event.peer):
-                return [*super()._received(event), *self._cancel(0)]
             case _:
                 return super()._received(event)
 
-    def _waits_only_for(self, peer: PeerID) -> bool:
-        """Tell whether a round needs this peer, which has not begun it."""
+    def _waits_only_for(self, peer: PeerID, index: int) -> bool:
         call = self._heard.get(peer)
         return self.gathering.peers == {peer} and not (call and call.line == self._fragment.line)
 

@@ -261,7 +261,9 @@ class Collective:
         """Process an event, and return its effects in execution order."""
         if self._left:
             return []
-        done = self._take(event)
+        done = [*self._take(event)]
+        for peer, call in self._calls.take_deferred(self.fragments):
+            done += self._called(event.now_s, peer, call) if peer in self.contacts else ()
         return [*done, *self._ask(event.now_s), *self._advance(event.now_s)]
 
     def _take(self, event: CollectiveEvent) -> Sequence[CollectiveEffect]:
@@ -323,7 +325,8 @@ class Collective:
             case RoundBegins():
                 return self._called(event.now_s, event.peer, event.message)
             case Overtaken(index, line):
-                known = index < len(self.fragments) and event.peer in self.contacts
+                has_left = self._stopping.has_gone(event.now_s, event.peer)
+                known = index < len(self.fragments) and (event.peer in self.contacts or has_left)
                 if not known or not self.ready or line in self.fragments[index].lines:
                     return ()
                 self.progress.doubt(event.now_s)
@@ -331,14 +334,29 @@ class Collective:
             case Joining():
                 return ()
             case Leaving():
-                averaged = [i for i, f in enumerate(self.fragments) if event.peer in f.group]
-                if averaged or event.peer in self.contacts:
-                    self._stopping.left(event.now_s, event.peer)
-                    self.contacts = tuple(peer for peer in self.contacts if peer != event.peer)
-                # Cancel the rounds that we started before we learned that it had left.
-                return [e for i in averaged if self._stopping.wanted for e in self._cancel(i)]
+                return self._member_left(event.now_s, event.peer)
             case _:
                 raise LocalProtocolError("the shell answers this message by itself")
+
+    def _member_left(self, now_s: float, peer: PeerID) -> list[CollectiveEffect]:
+        """Forget a member, and cancel the rounds that we started before we knew that it had left."""
+        effects = [
+            effect
+            for index, fragment in enumerate(self.fragments)
+            if (self._stopping.wanted and peer in fragment.group)
+            or self._waits_only_for(peer, index)
+            for effect in self._cancel(index)
+        ]
+        if peer in self.contacts or any(peer in fragment.group for fragment in self.fragments):
+            self._stopping.left(now_s, peer)
+            self.contacts = tuple(other for other in self.contacts if other != peer)
+        return effects
+
+    def _waits_only_for(self, peer: PeerID, index: int) -> bool:
+        """Tell whether a fragment's round needs this peer, which has not begun it."""
+        fragment = self.fragments[index]
+        ours = RoundBegins(index, fragment.round_version, fragment.line)
+        return self._is_alone_with(peer) and self._calls.latest.get(index) != (peer, ours)
 
     def _saw_line(self, peer: PeerID, line: bytes) -> None:
         if self.progress.rivals and any(line in fragment.lines for fragment in self.fragments):
@@ -355,11 +373,12 @@ class Collective:
             return []
         if call.line in fragment.lines[1:]:
             return [Send(peer, Overtaken(call.fragment, fragment.line))]
-        if fragment.round == "none" and self.step >= self._schedule.steps:
-            self._called_to_the_last(now_s, fragment, call)
-        elif fragment.round == "none":
+        self._calls.note(peer, call, fragment)
+        if fragment.round == "none":
             if call.line != fragment.line:
                 self.progress.doubt(now_s)  # it has another outer state
+            elif self.step >= self._schedule.steps:
+                self._join_last(fragment, call.version)
             else:
                 self._calls.hear(call.fragment, call.version, step=self.step)
         elif call.version > fragment.round_version and self._is_alone_with(peer):
@@ -371,22 +390,21 @@ class Collective:
         return []
 
     def _is_alone_with(self, peer: PeerID) -> bool:
-        """Tell whether this is the only other peer. Two peers in different rounds would both stall."""
-        return self.contacts == (peer,)
+        """Tell whether there is no further peer. Two peers in different rounds would both stall."""
+        return self.contacts in ((), (peer,))
 
     def _cancel(self, index: int) -> list[CollectiveEffect]:
         fragment = self.fragments[index]
-        if fragment.round != "averaging" or fragment.cancelled == fragment.round_version:
+        is_open = fragment.round in ("beginning", "averaging")
+        if not is_open or fragment.cancelled == fragment.round_version:
             return []
         fragment.cancelled = fragment.round_version
         return [CancelRound(index, fragment.round_version)]
 
-    def _called_to_the_last(self, now_s: float, fragment: Fragment, call: RoundBegins) -> None:
+    def _join_last(self, fragment: Fragment, version: int) -> None:
         """Join a final round for a member's remaining work, since no other peer may be due to."""
-        if call.line != fragment.line:
-            self.progress.doubt(now_s)
-        elif fragment.round_version < call.version <= self._last_version:
-            fragment.called_to = call.version
+        if fragment.round_version < version <= self._last_version:
+            fragment.called_to = version
 
     def _look_up_members(self, now_s: float) -> list[CollectiveEffect]:
         """Look up the members again, because an unlisted peer has called. This is rate-limited."""
@@ -472,7 +490,7 @@ class Collective:
             self.step = self._schedule.steps
         elif taken.version < self._schedule.steps:
             # Continue with the members' next round. Our own count may be behind it, or ahead.
-            fragment.round_version, fragment.cancelled, fragment.called_to = taken.version, 0, 0
+            fragment.round_version, fragment.cancelled = taken.version, 0
             due = self._schedule.next_due(index, max(taken.version, taken.step - 1))
             self.step = max(taken.version, min(self.step, due))
 
@@ -542,7 +560,7 @@ class Collective:
 
     def _follow_calls(self) -> None:
         """Join announced rounds. Called between jobs, so that a step in progress is included."""
-        self.step, early = self._calls.follow(self.fragments, self.step)
+        self.step, early = self._calls.follow(self.fragments, self.step, blocked=self._is_blocked())
         self.joined_early += early
 
     def _next_job(self, now_s: float) -> Job | None:
@@ -585,7 +603,7 @@ class Collective:
     def _begin(self, index: int) -> BeginRound:
         fragment = self.fragments[index]
         version = max(self.step, fragment.round_version + 1)
-        if fragment.called_to > fragment.round_version:
+        if fragment.is_called:
             version = fragment.called_to
         fragment.begin(version=version, step=self.step)
         # An empty outer gradient counts as one step, so that the peer can complete a group.
@@ -602,9 +620,8 @@ class Collective:
         return [
             index
             for index, fragment in enumerate(self.fragments)
-            if (self._is_due(index) or fragment.called_to > fragment.round_version)
+            if ((self._is_due(index) and fragment.trained) or fragment.is_called)
             and fragment.round == "none"
-            and fragment.trained
             and not self._must_ask_before(index)
         ]
 
@@ -643,7 +660,7 @@ class Collective:
             if fragment.round == "none"
             and (
                 fragment.trained
-                or fragment.called_to > fragment.round_version
+                or fragment.is_called
                 or (nobody_else and self._lacks_last(fragment))
             )
             and fragment.round_version < self._last_version
@@ -661,15 +678,18 @@ class Collective:
 
     def _last_job(self) -> Job | None:
         """When stopping early, return the next job that averages or discards the remaining work."""
-        for index, fragment in enumerate(self.fragments):
+        dues = (
+            (self._next_due(index, max(self.step - 1, fragment.round_version)), index)
+            for index, fragment in enumerate(self.fragments)
+        )
+        for due, index in sorted(dues):  # the members follow only to a fragment's next round
+            fragment = self.fragments[index]
             if fragment.round != "none" or not fragment.trained:
                 continue
             if self._stopping.follows(fragment.group):
                 return TakeOuter(index)
             if self.contacts and not self._is_unsure() and not self.progress.is_after(index):
-                after = max(self.step - 1, fragment.round_version)
-                fragment.called_to = self._next_due(index, after)
-                self.step = max(self.step, fragment.called_to)
+                fragment.called_to, self.step = due, max(self.step, due)
                 return self._begin(index)
         return None
 
@@ -720,6 +740,8 @@ class Collective:
         for index, version in self.progress.rounds.items():
             if self.step < self._schedule.steps:
                 self._hear_round(index, version)
+            else:
+                self._join_last(self.fragments[index], version)
         self.progress.rounds.clear()
         return [*effects, *self._cancel_old_rounds()]
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.messages import RoundBegins
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.ids import PeerID
 
 
 class Calls:
@@ -17,18 +19,46 @@ class Calls:
         self._schedule = schedule
         self._versions: dict[int, int] = {}
         """The version of each fragment's announced round."""
+        self.latest: dict[int, tuple[PeerID, RoundBegins]] = {}
+        """Each fragment's latest announcement, and its sender."""
+        self._deferred: dict[int, tuple[PeerID, RoundBegins]] = {}
+
+    def note(self, peer: PeerID, call: RoundBegins, fragment: Fragment) -> None:
+        """Keep an announcement. It is sent once, and may come before our previous round has ended."""
+        self.latest[call.fragment] = peer, call
+        if fragment.round != "none":
+            self._deferred[call.fragment] = peer, call
+
+    def take_deferred(self, fragments: Sequence[Fragment]) -> list[tuple[PeerID, RoundBegins]]:
+        """Return and forget the announcements that came during a round which has ended since.
+
+        One of that round itself needs an answer only if we took the round alone.
+        """
+        ended = [index for index in self._deferred if fragments[index].round == "none"]
+        return [
+            (peer, call)
+            for peer, call in map(self._deferred.pop, ended)
+            if call.version > fragments[call.fragment].round_version
+            or len(fragments[call.fragment].group) == 1
+        ]
 
     def hear(self, index: int, version: int, *, step: int) -> None:
         """Record an announcement, unless its round is later than our next one."""
         if version <= step or version == self._schedule.next_due(index, step):
             self._versions[index] = max(version, self._versions.get(index, 0))
 
-    def follow(self, fragments: Sequence[Fragment], step: int) -> tuple[int, int]:
-        """Join the rounds that have enough local steps. Return the new step and the early joins."""
+    def follow(self, fragments: Sequence[Fragment], step: int, *, blocked: bool) -> tuple[int, int]:
+        """Join the rounds that have enough local steps. Return the new step and the early joins.
+
+        Args:
+          blocked: training waits for a mean. Earlier rounds are then joined with any number of
+            steps, because their members may be waiting for us in turn.
+        """
         early = 0
         for index, version in list(self._versions.items()):
             fragment = fragments[index]
             enough = fragment.trained >= self._enough or version == self._schedule.steps
+            enough |= blocked and version <= step
             is_over = fragment.round_version >= version or fragment.round != "none"
             if is_over or enough:
                 del self._versions[index]

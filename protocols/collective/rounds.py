@@ -69,6 +69,11 @@ class Fragment:
             self.version, self.lines, self.round_version if self.round != "none" else 0
         )
 
+    @property
+    def is_called(self) -> bool:
+        """Whether a round was announced that we have neither begun nor adopted the result of."""
+        return self.called_to > max(self.round_version, self.version)
+
     def begin(self, *, version: int, step: int) -> None:
         """Start a round with all local steps so far."""
         self.round = "beginning"
@@ -102,7 +107,7 @@ class Fragment:
 
     def adopt(self, version: int, lines: tuple[bytes, ...], *, counted: bool) -> None:
         """Adopt a member's outer state, and keep the local steps that it does not include."""
-        self.version, self.lines = version, lines[:HISTORY_MAX]
+        self.version, self.lines, self.called_to = version, lines[:HISTORY_MAX], 0
         if counted:
             self.trained -= self.submitted
             self.may_count = 0

@@ -391,6 +391,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
                 lambda: (holder.propose(fragment, alone=alone), holder.outer.codec_of(fragment))
             )
         except NonFiniteError:
+            self._rounds.pop((fragment, wanted.version), None)
             self._driver.feed(RoundBegun(now_s(), fragment, finite=False))
             return
         self._driver.feed(RoundBegun(now_s(), fragment, finite=True))
@@ -398,6 +399,7 @@ class CollectivePeer(WholeModelPeer[CollectiveEvent, CollectiveEffect]):
             if codec and holder.spec.is_zeroth_order:  # encoding its proposals loses nothing
                 chunk = await self._codec.run_own(codec.encode, vector)
                 self._past[fragment] = (slice(0, len(vector)),), (chunk,)
+            self._rounds.pop((fragment, wanted.version), None)  # it cannot be cancelled
             self._arrived(wanted, vector, (self._context.me,), (wanted.note,), (wanted.weight,))
             return
         self._submitted[fragment], self._codecs[fragment] = vector, codec

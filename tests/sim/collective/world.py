@@ -94,6 +94,8 @@ class Node:
     """The samples that it has trained in an adaptive run, where `step_s` is for a global batch."""
     fetch_s: float = 0.0
     """How long a fetched state is in transit."""
+    job_s: Callable[[], float] = float
+    """How long an outer gradient, an outer step or an adoption takes."""
     forge: Callable[[bytes], bytes] = bytes
     """Changes its reports."""
 
@@ -123,6 +125,9 @@ class World:
         self.misses_the_end = False
         """And whether their steps count in it all the same."""
         self.apart: Callable[[PeerID, PeerID], bool] = lambda one, other: False
+        self.gather_s = GATHER_S
+        self.lone_timeouts = 0
+        """Rounds in which one peer waited all that time in vain."""
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self._rng = random.Random(seed)
@@ -204,12 +209,13 @@ class World:
                 self._soon(node.step_s, who, lambda: self._trained(node))
             case BeginRound():
                 node.begun.append(effect)
-                self._soon(0.0, who, lambda: RoundBegun(self.now_s, effect.fragment, True))
-                self.later(0.001, lambda: self._gather(who, effect))
+                job_s = node.job_s()
+                self._soon(job_s, who, lambda: RoundBegun(self.now_s, effect.fragment, True))
+                self.later(job_s + 0.001, lambda: self._gather(who, effect))
             case ApplyMean(index):
                 node.newest[index] = tuple(node.means[index])
                 node.work[index] += node.means.pop(index)
-                self._soon(0.0, who, lambda: MeanApplied(self.now_s, index, True))
+                self._soon(node.job_s(), who, lambda: MeanApplied(self.now_s, index, True))
             case RollBack():
                 self._soon(0.0, who, lambda: RolledBack(self.now_s))
             case TakeOuter(index):
@@ -217,7 +223,7 @@ class World:
             case AdoptState(index, counted):
                 node.work[index] = node.fetched.pop(index)
                 node.counted += counted
-                self._soon(0.0, who, lambda: StateAdopted(self.now_s, index, True))
+                self._soon(node.job_s(), who, lambda: StateAdopted(self.now_s, index, True))
             case AskStatus(other):
                 self._soon(2 * LINK_S, who, lambda: self._status(who, other))
             case FetchState(other, index):
@@ -227,6 +233,8 @@ class World:
                     self._soon(LINK_S, other, lambda: Received(self.now_s, who, message))
             case Blame(other, _):
                 node.blamed.append(other)
+            case CancelRound(index, _) if [b for b in node.begun if b.fragment == index][-1].alone:
+                pass
             case CancelRound(index, version):
                 key = index, version, node.core.fragments[index].line
                 group = self.groups.setdefault(key, Group())
@@ -234,7 +242,8 @@ class World:
                     group.members.pop(who, None)
                     group.cancelled.add(who)
                 closed = group.closed
-                self._soon(0.0, who, lambda: RoundMissed(self.now_s, index, version, closed))
+                if node.core.fragments[index].round != "beginning":
+                    self._soon(0.0, who, lambda: RoundMissed(self.now_s, index, version, closed))
             case DropMean(index):
                 node.means.pop(index, None)
             case Stopped():
@@ -281,6 +290,7 @@ class World:
         key = (index, version, wanted.line)
         group = self.groups.setdefault(key, Group())
         if who in group.cancelled:
+            self.feed(who, RoundMissed(self.now_s, index, version))
             return
         if group.closed or (self.budget and len(group.members) >= self.spec.group_max):
             self.feed(who, RoundMissed(self.now_s, index, version))
@@ -294,14 +304,15 @@ class World:
             self.later(0.0 if complete else wait_s, lambda: self._close(group, index, version))
             return
         if len(group.members) == 1:
-            self.later(GATHER_S, lambda: self._close(group, index, version))
-        if len(group.members) == sum(n.alive and not n.left for n in self.nodes.values()):
+            self.later(self.gather_s, lambda: self._close(group, index, version))
+        if 1 < len(group.members) == sum(n.alive and not n.left for n in self.nodes.values()):
             self._close(group, index, version)
 
     def _close(self, group: Group, index: int, version: int) -> None:
         if group.closed:
             return
         group.closed = True
+        self.lone_timeouts += [self.nodes[who].left for who in group.members] == [False]
         sides: dict[PeerID, dict[PeerID, int]] = {}
         counts = self.misses_the_end
         for who, weight in group.members.items():
