@@ -308,8 +308,8 @@ class Attachment:
     def leave(self, *, average: bool = True) -> None:
         """Average one last time, notify the other peers and leave the run.
 
-        Peers that leave within 30 seconds of each other end with the same model. Later optimizer
-        steps are local. Calling this method again has no effect.
+        Peers that leave within 30 seconds of each other, with no further round in between, end with
+        the same model. Later optimizer steps are local. Calling this method again has no effect.
 
         Args:
           average: If `False`, leaves immediately without changing the model.

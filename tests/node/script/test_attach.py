@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -213,7 +214,9 @@ def test_friends_who_stop_together_have_one_model_in_a_run_without_a_last_step(
         return run
 
     one, other = make_model(1), make_model(2)
-    ends = play(tmp_path, run_of(one, steps=None), body(one, 19), body(other, 21))
+    # Joining rounds early would leave the slower peer enough steps for a round of its own.
+    run = run_of(one, replace(TOGETHER, early_share=1.0), steps=None)
+    ends = play(tmp_path, run, body(one, 19), body(other, 21))
     for mine, theirs in zip(*ends, strict=True):
         assert torch.equal(mine, theirs)
 
