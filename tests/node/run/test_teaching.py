@@ -118,3 +118,13 @@ def test_a_byte_model_cannot_be_taught_facts():
     plain = {"name": "n", "data": {"pattern": "p", "sha256": "0" * 64}}
     with pytest.raises(SchemaError, match="Hugging Face"):
         run_from_plain(plain | {"training": {"teach": "facts"}})
+
+
+def test_the_rate_for_facts_follows_the_batch_and_not_the_number_of_facts(tmp_path, model, capsys):
+    def rate(rows, batch):
+        data = write_rows(tmp_path / f"faq{rows}.jsonl", faq(rows))
+        return written(capsys, data, "--model", model, "--lora", 4, "--batch", batch).optimizer.lr
+
+    assert (
+        rate(30, 8) == rate(300, 8) == rate(300, 32) == pytest.approx(1.41 * rate(30, 4), rel=0.05)
+    )
