@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import sys
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from benchmarks.answers.daemons import tune
+from benchmarks.answers.daemons import Tuned, tune
 from benchmarks.answers.faqs import FAQS, Fact, facts_of, write_table
 from benchmarks.workers import processor
 from murmura.node.run.new_tuned import FACT_PASSES
@@ -45,7 +45,7 @@ _PHRASINGS: Final = 3
 def main(*, as_json: bool, faq: str, seed: int, phrasings: bool, model: str) -> None:
     """Measure, print, and exit 1 if a bound is missed."""
     started_s = time.monotonic()
-    load_torch(len(os.sched_getaffinity(0)))
+    load_torch(1)
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:  # a unix socket needs a short path
         runs = compare(Path(name), model, facts_of(faq, seed), FAQS[faq][1], phrasings=phrasings)
     result = summary(runs)
@@ -66,7 +66,6 @@ def compare(
     folder: Path, model: str, facts: Sequence[Fact], suffix: str, *, phrasings: bool
 ) -> dict[str, dict[str, Any]]:
     """Train on shared data, on halves of it, and on several phrasings for as long, and score each."""
-    from benchmarks.answers.scoring import Scorer
     from benchmarks.real_models.models import model_folder
 
     def table(name: str, rows: Sequence[tuple[str, str]]) -> Path:
@@ -85,25 +84,35 @@ def compare(
             [varied, varied],
             ("--passes", str(math.ceil(FACT_PASSES / _PHRASINGS))),
         )
-    runs, questions = {}, [question for question, _ in asked]
-    for name, (datasets, options) in cases.items():
-        tuned = tune(
-            folder / name, datasets, "--model", str(model_folder(model)), "--lora", "16", *options
-        )
-        right = Scorer(tuned.export).right([*facts, *facts], questions)
-        verdicts = tuned.verdicts(everything)
-        runs[name] = {
-            "facts": len(facts),
-            "right": sum(right[: len(facts)]),
-            "right_reworded": sum(right[len(facts) :]),
-            "disagreements": sum(verdicts[q] != r for q, r in zip(questions, right, strict=True)),
-            "status_answers": tuned.status["answers"],
-            "steps": tuned.status["steps"],
-            "took_best": tuned.took_best,
-            "seconds": round(tuned.seconds),
-        }
-        click.echo(f"{name}: {runs[name]}", err=True)
-    return runs
+    questions, scored = [question for question, _ in asked], {}
+    base = ("--model", str(model_folder(model)), "--lora", "16")
+    with ThreadPoolExecutor() as pool:  # scores a run while the next one starts
+        for name, (datasets, options) in cases.items():
+            click.echo(f"training: {name}", err=True)
+            tuned = tune(folder / name, datasets, *base, *options)
+            verdicts = pool.submit(tuned.verdicts, everything)
+            scored[name] = pool.submit(_score, tuned, facts, questions, verdicts)
+    return {name: run.result() for name, run in scored.items()}
+
+
+def _score(
+    tuned: Tuned, facts: Sequence[Fact], questions: Sequence[str], verdicts: Future[dict[str, bool]]
+) -> dict[str, Any]:
+    """Ask the taught and then the reworded questions, and compare with `murmura eval`."""
+    from benchmarks.answers.scoring import Scorer
+
+    right = Scorer(tuned.export).right([*facts, *facts], questions)
+    theirs = verdicts.result()
+    return {
+        "facts": len(facts),
+        "right": sum(right[: len(facts)]),
+        "right_reworded": sum(right[len(facts) :]),
+        "disagreements": sum(theirs[q] != r for q, r in zip(questions, right, strict=True)),
+        "status_answers": tuned.status["answers"],
+        "steps": tuned.status["steps"],
+        "took_best": tuned.took_best,
+        "seconds": round(tuned.seconds),
+    }
 
 
 def summary(runs: Mapping[str, Mapping[str, Any]]) -> dict[str, float]:

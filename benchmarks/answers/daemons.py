@@ -25,7 +25,7 @@ class Tuned:
 
     def verdicts(self, data: Path) -> dict[str, bool]:
         """Return whether `murmura eval` finds each question's answer right."""
-        output = murmura(self.state, "eval", self.export, data, "--no-before", "--json", threads=2)
+        output = murmura(self.state, "eval", self.export, data, "--no-before", "--json")
         return {row["question"]: row["right"] for row in json.loads(output)["rows"]}
 
 

@@ -16,8 +16,8 @@ _STALLED_S: Final = 1200.0
 FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")
 
 
-def murmura(state: Path, *arguments: object, threads: int = 1) -> str:
-    environ = os.environ | {"MURMURA_STATE_DIR": str(state), "MURMURA_THREADS": str(threads)}
+def murmura(state: Path, *arguments: object) -> str:
+    environ = os.environ | {"MURMURA_STATE_DIR": str(state), "MURMURA_THREADS": "1"}
     command = [*MURMURA, *map(str, arguments)]
     done = subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
     if done.returncode:
