@@ -96,18 +96,20 @@ def compare(
 
 
 def _score(
-    tuned: Tuned, facts: Sequence[Fact], questions: Sequence[str], verdicts: Future[dict[str, bool]]
+    tuned: Tuned, facts: Sequence[Fact], questions: Sequence[str], verdicts: Future[dict[str, Any]]
 ) -> dict[str, Any]:
     """Ask the taught and then the reworded questions, and compare with `murmura eval`."""
     from benchmarks.answers.scoring import Scorer
 
     right = Scorer(tuned.export).right([*facts, *facts], questions)
-    theirs = verdicts.result()
+    rows = verdicts.result()
+    disputed = [rows[q] for q, r in zip(questions, right, strict=True) if rows[q]["right"] != r]
     return {
         "facts": len(facts),
         "right": sum(right[: len(facts)]),
         "right_reworded": sum(right[len(facts) :]),
-        "disagreements": sum(theirs[q] != r for q, r in zip(questions, right, strict=True)),
+        "disagreements": len(disputed),
+        "disputed_rows": disputed,
         "status_answers": tuned.status["answers"],
         "steps": tuned.status["steps"],
         "took_best": tuned.took_best,

@@ -23,10 +23,10 @@ class Tuned:
     took_best: bool
     seconds: float
 
-    def verdicts(self, data: Path) -> dict[str, bool]:
-        """Return whether `murmura eval` finds each question's answer right."""
+    def verdicts(self, data: Path) -> dict[str, dict[str, Any]]:
+        """Return the rows of `murmura eval`, by question."""
         output = murmura(self.state, "eval", self.export, data, "--no-before", "--json")
-        return {row["question"]: row["right"] for row in json.loads(output)["rows"]}
+        return {row["question"]: row for row in json.loads(output)["rows"]}
 
 
 def tune(folder: Path, datasets: Sequence[Path], *options: str) -> Tuned:
