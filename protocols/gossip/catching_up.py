@@ -24,6 +24,8 @@ class CatchingUp:
 
     parts: int = 0
     """The number of averages that must still be checked for harm."""
+    knows_us: bool = True
+    """False while it refuses our pushes because the DHT has not named us to it."""
     _epoch: int = -1
     _until: tuple[int, int] = (0, 0)
     """Our sequence number and the neighbour's."""
@@ -35,12 +37,14 @@ class CatchingUp:
           lead: the batches by which our model is ahead, beyond those between two pushes.
           sequence: of our newest snapshot.
         """
+        until = sequence + EXCHANGES * parts, push.sequence + EXCHANGES * parts
         if push.epoch > self._epoch:
-            self._epoch, self._until, self.parts = push.epoch, (0, 0), 0
-            if lead > LEAD_MIN:
-                self._until = sequence + EXCHANGES * parts, push.sequence + EXCHANGES * parts
-                self.parts = parts
-        return sequence < self._until[0] or push.sequence < self._until[1]
+            self._epoch = push.epoch
+            self._until, self.parts = (until, parts) if lead > LEAD_MIN else ((0, 0), 0)
+        is_behind = sequence < self._until[0] or push.sequence < self._until[1]
+        if is_behind and not self.knows_us:  # it cannot catch up yet
+            self._until = until
+        return is_behind
 
     def averaged(self) -> bool:
         """Note an average with its model. Return whether the model may still be stale."""

@@ -81,6 +81,7 @@ class Pushes:
         if neighbour is not None:
             neighbour.sent += answer.verdict == "taken"
             neighbour.finished = answer.verdict == "finished"
+            neighbour.catching_up.knows_us = answer.verdict != "unknown"
             if answer.verdict in ("unknown", "no-neighbour", "too-often"):
                 self._neighbourhood.refused(now_s, peer)
         return True

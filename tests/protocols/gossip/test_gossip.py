@@ -437,6 +437,23 @@ def test_a_neighbour_that_is_far_behind_catches_up_first(ours: int, theirs: int)
     assert driven.arrive(peer(1), epoch=2) == "old"  # it has restarted
 
 
+def test_catching_up_starts_when_the_neighbour_accepts_our_pushes() -> None:
+    driven = Driven(others=1)
+    for _ in range(2 * LEAD_MIN):
+        driven.cycle()
+    (push,) = driven.wanted(PushModel)
+    driven.feed(PushAnswered(1.0, push.call, PushAnswer("unknown")))
+    verdicts = []
+    for turn in range(4 * EXCHANGES):
+        if turn == 2 * EXCHANGES:
+            driven.feed(Tick(6.0))
+            (push,) = driven.wanted(PushModel)
+            driven.feed(PushAnswered(6.0, push.call, PushAnswer("taken")))
+        verdicts.append(driven.arrive(peer(1), sequence=1 + turn))
+        driven.cycle()
+    assert verdicts == ["old"] * (3 * EXCHANGES - 1) + ["taken"] * (EXCHANGES + 1)
+
+
 def test_a_newcomer_that_finds_nobody_starts_independently() -> None:
     driven = Driven(founds=False, others=0)
     assert driven.core.wake_at_s == CONTACTS_WAIT_S
