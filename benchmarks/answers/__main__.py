@@ -86,12 +86,13 @@ def compare(
         )
     questions, scored = [question for question, _ in asked], {}
     base = ("--model", str(model_folder(model)), "--lora", "16")
-    with ThreadPoolExecutor() as pool:  # scores a run while the next one starts
+    # A run is scored while the next one starts. `transformers` cannot load two models at once.
+    with ThreadPoolExecutor(1) as evaluator, ThreadPoolExecutor(1) as scorer:
         for name, (datasets, options) in cases.items():
             click.echo(f"training: {name}", err=True)
             tuned = tune(folder / name, datasets, *base, *options)
-            verdicts = pool.submit(tuned.verdicts, everything)
-            scored[name] = pool.submit(_score, tuned, facts, questions, verdicts)
+            verdicts = evaluator.submit(tuned.verdicts, everything)
+            scored[name] = scorer.submit(_score, tuned, facts, questions, verdicts)
     return {name: run.result() for name, run in scored.items()}
 
 
