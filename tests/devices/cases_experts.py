@@ -11,7 +11,7 @@ import trio
 from murmura.moe.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.messages import Backward, Stepped
 from tests.devices.card import NAME
-from tests.moe.nodes import GRID, SGD, WIDTH, expert_of, in_thread, nodes, until_known
+from tests.moe.nodes import GRID, PATIENT, SGD, WIDTH, expert_of, in_thread, nodes, until_known
 from tests.moe.test_server import FORWARD, UID, ask, refused, rows
 
 
@@ -36,7 +36,7 @@ def test_a_layer_and_its_experts_can_share_a_gpu(card, router, k):
         return y.detach().cpu(), x.grad.cpu(), [each.grad.cpu() for each in layer.parameters()]
 
     async def main(device):
-        async with nodes(2) as (_, both):
+        async with nodes(2, settings=PATIENT) as (_, both):
             for index, uid in enumerate(GRID.uids()):
                 await host_on(both[index % 2], device, uid)
             await until_known(both[0], len(GRID))

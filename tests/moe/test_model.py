@@ -17,7 +17,7 @@ from murmura.moe.model import (
 )
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
-from tests.moe.nodes import SGD, in_thread, nodes, until_known
+from tests.moe.nodes import PATIENT, SGD, in_thread, nodes, until_known
 
 pytestmark = pytest.mark.trio
 MODEL = ByteTransformerSpec(layers=2, width=8, heads=2, context=8)
@@ -42,7 +42,7 @@ def test_remote_and_local_transformers_have_equal_losses_and_gradients(
     )
 
     async def main() -> None:
-        async with nodes(3) as (_, made):
+        async with nodes(3, settings=PATIENT) as (_, made):
             for grid in spec.grids(MODEL.layers):
                 for index, uid in enumerate(grid.uids()):
                     host = made[1 + index % 2].peer

@@ -24,6 +24,7 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.calls import Answer, CallError
 from murmura.swarm.tensors.wire import from_wire, to_wire
 from tests.moe.nodes import GRID, RUN, SGD, WIDTH, Node, expert_of, nodes
+from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 UID = ExpertUID("ffn", (0, 1))
@@ -42,7 +43,7 @@ async def ask(
         EXPERT_SERVICE,
         encode_message(message),
         [to_wire(t) for t in tensors],
-        deadline_s=5.0,
+        deadline_s=PATIENCE_S,
     )
     return decode_message_untrusted(answer.message), [from_wire(wire) for wire in answer.tensors]
 

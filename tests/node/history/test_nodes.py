@@ -14,6 +14,7 @@ from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from tests.node.nodes import invite_of
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_final_model import export, write_run
+from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 
@@ -143,7 +144,9 @@ def test_a_private_run_sends_its_table_only_to_members_that_ask(tmp_path):
             (two, {}, False),
             (outsider, CONTRIBUTIONS_REQUEST, False),
         ):
-            answer = await node.caller.call(one.peer_id, STATUS_SERVICE, request, deadline_s=5)
+            answer = await node.caller.call(
+                one.peer_id, STATUS_SERVICE, request, deadline_s=PATIENCE_S
+            )
             assert ("contributions" in answer.message) == is_sent
 
     play(tmp_path, script)

@@ -22,6 +22,7 @@ from murmura.swarm.calls import CALL_FAILURES
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import RUN_TOML, World, invite_of
 from tests.node.security.test_banning import play
+from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.trio
 STRANGER = SeededSigner(7)
@@ -49,7 +50,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 async def call_for_ever(node: Node, peer: PeerID) -> None:
     while True:
-        await node.caller.call(peer, "run", {}, deadline_s=5.0)
+        await node.caller.call(peer, "run", {}, deadline_s=PATIENCE_S)
         await trio.sleep(0.02)
 
 
@@ -75,7 +76,7 @@ def test_who_knocks_takes_part_once_the_owner_lets_it_in_and_until_it_does_no_mo
         await until(lambda: bool(stranger.guests.problem))
         await stranger.host.connect(friend.host.addresses()[0])
         with pytest.raises(CALL_FAILURES):
-            await stranger.caller.call(friend.peer_id, "run", {}, deadline_s=5.0)
+            await stranger.caller.call(friend.peer_id, "run", {}, deadline_s=PATIENCE_S)
 
         await commands["admit"]({"peer": str(friend.peer_id), "remove": True})
         with pytest.raises(CALL_FAILURES):  # streams that are open end when the owner hangs up

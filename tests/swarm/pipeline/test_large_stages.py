@@ -25,6 +25,7 @@ from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.parts import parameter_specs
 from murmura.swarm.pipeline.sizing import placement_of
 from murmura.swarm.state.export import read_export
+from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 
 pytestmark = pytest.mark.trio
@@ -75,7 +76,7 @@ def test_a_large_machine_makes_room_for_a_small_one() -> None:
             assert not any("layers.1." in name for name in small.peer.host.stage.parameters())
             swarm.check_equals_reference()
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.slow
@@ -134,7 +135,7 @@ def test_a_newcomer_catches_up_from_disk(monkeypatch: pytest.MonkeyPatch, tmp_pa
             await joiner.peer.come_to_rest()
             assert swarm.parameters()  # compares the replicas
 
-    trio.run(main)
+    virtual_time.run(main)
 
 
 @pytest.mark.slow
@@ -164,4 +165,4 @@ def test_a_live_export_is_of_one_step(monkeypatch: pytest.MonkeyPatch, tmp_path:
         )
         assert received < 1.5 * facts["bytes"]  # no optimizer state
 
-    trio.run(main)
+    virtual_time.run(main)
