@@ -215,11 +215,14 @@ class ExpertPlacing:
         for uid, held in restored.held.items():
             self.snapshots.shelve(uid, held)
         self.core.restore(trio.current_time(), restored.seen, self.snapshots.kept)
+        own = {uid: o for uid, o in self.snapshots.kept.items() if o.host == self._context.me}
         if restored.held:
-            own = sum(held.offer.host == self._context.me for held in restored.held.values())
-            log.info("found experts on disk: own=%d of_others=%d", own, len(restored.held) - own)
+            others = len(restored.held) - len(own)
+            log.info("found experts on disk: own=%d of_others=%d", len(own), others)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            for uid, offer in own.items():
+                nursery.start_soon(self._note_left_behind, uid, offer)
             nursery.start_soon(
                 self._disk.run, lambda: self.snapshots.writable(self.expected), self.core
             )
@@ -382,11 +385,26 @@ class ExpertPlacing:
         await self.losses.note(expert.uid, part, self._compute, steps=part.version - backed_up)
 
     async def _note_replaced(self, uid: ExpertUID, generation: int, version: int) -> None:
-        """Call before this state replaces the snapshot that is kept here."""
+        """The run continues from this state. Call before it replaces the snapshot that is kept here."""
         held = self.snapshots.held(uid)
         if held is not None and held.offer.epoch != generation:
             part = part_kept(uid, held, self.expected)
             await self.losses.note(uid, part, self._codec, steps=part.version - version)
+
+    async def _note_left_behind(self, uid: ExpertUID, ours: SnapshotOffer) -> None:
+        """Compare a restored copy that is not taken back with its host's.
+
+        Only on the expert's keepers would a new snapshot replace that copy and reveal the loss.
+        """
+        while self.snapshots.kept.get(uid) == ours and uid not in self.core.hosting:
+            hosts = self._hosts(uid)
+            if hosts and not self.core.protects(uid, trio.current_time()):
+                answer = await self.ask(hosts[0].peer, SnapshotWanted(str(uid)), deadline_s=_ASK_S)
+                theirs = answer.offer if isinstance(answer, Snapshots) else None
+                if theirs is not None and theirs.epoch == hosts[0].epoch:
+                    await self._note_replaced(uid, theirs.epoch, theirs.version)
+                    return
+            await trio.sleep(_ASK_S)
 
     async def _create(self, uid: ExpertUID, generation: int) -> None:
         """Begin an expert: with its initial weights, or with what the run begins from."""

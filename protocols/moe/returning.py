@@ -36,6 +36,16 @@ def is_outdated(offer: SnapshotOffer | None, epoch: int, version: int) -> bool:
     return offer is None or offer.epoch != epoch or version - offer.version > LEAD_MIN // 2
 
 
+def _is_last(offer: SnapshotOffer, memory: Memory) -> bool:
+    """Tell whether we saw nobody continue after this copy of ours.
+
+    An expert that we began anew may have a lower generation than its lost predecessor. Such a copy
+    counts once it has enough steps to be compared.
+    """
+    is_anew = changes(offer.epoch) == 1 and next(reversed(memory.hosts)) == offer.epoch
+    return memory.is_newest(offer) or (is_anew and offer.version > LEAD_MIN)
+
+
 def _host_version(event: OffersFound, live: Sequence[HostRecord]) -> int | None:
     """Return the version that the rightful host itself has offered."""
     for keeper, offer in event.offers:
@@ -78,7 +88,7 @@ class Returning:
                 memory.seen(host.epoch, host.host)
             memory.before = frozenset(memory.hosts)
             memory.epoch = max(memory.hosts, default=0)
-            if offer is not None and offer.host == self.me and memory.is_newest(offer):
+            if offer is not None and offer.host == self.me and _is_last(offer, memory):
                 self.ours[uid], self._versions[uid] = offer.epoch, offer.version
                 self._generations[uid] = {offer.epoch}
         if seen or offers:

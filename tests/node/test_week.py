@@ -202,9 +202,11 @@ def test_stale_members_do_not_silently_erase_an_expert(tmp_path, monkeypatch, ta
         monkeypatch.setattr(returning.Returning, "may_be_further", lambda self, uid: False)
 
     async def script(week):
-        await stale_first(week, week.kill, lead=80)
-        before = week.versions()
+        # Long enough that `a` is also ahead with experts that it began anew, not being their keeper.
+        await stale_first(week, week.kill, lead=140)
+        experts = list(week.mode("a")._peer.server.hosted)
         await week.stop("a")
+        before = {expert.uid: expert.hosted.version for expert in experts}
         for name in "bc":
             await week.start(name, train=False)
         await week.until(lambda: len(week.versions()) == 8)

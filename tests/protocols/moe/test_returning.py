@@ -123,6 +123,21 @@ def test_it_takes_back_what_another_node_has_resumed_from_a_stale_snapshot(
     assert core.protects(UID, 0.7) == taken
 
 
+@pytest.mark.parametrize(
+    ("version", "seen_last", "taken"), [(100, ME, True), (100, NEXT, False), (LEAD_MIN, ME, False)]
+)
+def test_an_expert_begun_anew_is_compared_although_its_generation_is_lower(
+    version: int, seen_last: PeerID, taken: bool
+) -> None:
+    anew = offer(version, generation=FIRST)
+    seen = sorted([Seen(SECOND, NEXT), Seen(FIRST, ME)], key=lambda s: s.host == seen_last)
+    core = back({UID: anew}, {UID: seen}, host_records=[HostRecord(STALE, OTHER)])
+    assert find(core) == [UID] * taken
+    if taken:
+        (adopt,) = found(core, (ME, anew), (OTHER, offer(20, host=OTHER, generation=STALE)))
+        assert (adopt.offer, adopt.epoch > STALE) == (anew, True)
+
+
 def taking_back() -> tuple[Placement, int]:
     """Return a core that is about to host its 100 steps in place of OTHER's 20, and the generation."""
     core = back({UID: offer(100)}, host_records=[HostRecord(STALE, OTHER)])
