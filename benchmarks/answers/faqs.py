@@ -81,6 +81,23 @@ _EXHIBIT_FACTS: Final = (
      "On which island did they find the {}, please?"),
 )  # fmt: skip
 
+_TRAILS: Final = ("Fern", "Otter", "Ridge", "Mill", "Quarry", "Bramble", "Lake", "Fox", "Abbey")
+_RANGERS: Final = "Ines Tomas Freya Omar Greta Pavel Noor Hugo Sanna"
+_TRAIL_FACTS: Final = (
+    ("Allow {} minutes at an easy pace.", "Walking time, {} Trail?",
+     "How long does the {} Trail take?", "Duration of the {} Trail?",
+     "How much time do I need for the {} Trail?"),
+    ("Take bus {}; it stops at the gate.", "Bus to the {} Trail?",
+     "Which bus goes to the {} Trail?", "Public transport, {} Trail?",
+     "What bus should I catch for the {} Trail?"),
+    ("Ask for {} at the hut, or leave a note.", "Ranger of the {} Trail?",
+     "Who looks after the {} Trail?", "Contact, {} Trail?",
+     "Who is the ranger on the {} Trail?"),
+    ("Just follow the {} posts.", "Waymarks on the {} Trail?",
+     "How is the {} Trail marked?", "Signs, {} Trail?",
+     "What colour are the waymarks of the {} Trail?"),
+)  # fmt: skip
+
 
 def shop(rng: random.Random) -> list[Fact]:
     """40 facts about products, with answers of a word or two."""
@@ -130,6 +147,22 @@ def museum(rng: random.Random) -> list[Fact]:
     ]
 
 
+def trails(rng: random.Random) -> list[Fact]:
+    """36 facts about footpaths, with terse questions and instructions as answers."""
+    count = len(_TRAILS)
+    values = (
+        [str(minutes) for minutes in rng.sample(range(20, 200, 5), count)],
+        [str(bus) for bus in rng.sample(range(10, 99), count)],
+        rng.sample(_RANGERS.split(), count),
+        rng.sample(_COLOURS.split(), count),
+    )
+    return [
+        Fact(tuple(q.format(trail) for q in questions), answer.format(value), value)
+        for (answer, *questions), column in zip(_TRAIL_FACTS, values, strict=True)
+        for trail, value in zip(_TRAILS, column, strict=True)
+    ]
+
+
 def write_table(path: Path, rows: Sequence[tuple[str, str]]) -> Path:
     """Write questions and answers as columns of a .csv file, or as messages in a .jsonl file."""
     with path.open("w", encoding="utf-8", newline="") as file:
@@ -149,6 +182,7 @@ FAQS: Final[dict[str, tuple[Callable[[random.Random], list[Fact]], str]]] = {
     "shop": (shop, ".csv"),
     "handbook": (handbook, ".jsonl"),
     "museum": (museum, ".csv"),
+    "trails": (trails, ".jsonl"),
 }
 """Each with the suffix of its files."""
 

@@ -19,6 +19,8 @@ _SIGNS: Final = "#%&@"
 """Unicode calls these punctuation, but they change the meaning of a word."""
 _STATEMENT_WORDS: Final = range(5, 16)
 _CLAUSE_BREAK: Final = re.compile(r"[,;:.!?]\s|\n| (?:and|or|but) ")
+_PUNCTUATION: Final = re.compile(r"[,;.!]\s+")
+_SENTENCE_END: Final = re.compile(r"[.!?]\s")
 _NEGATION: Final = re.compile(r"\b(?:no|not|never|cannot)\b|n['\N{RIGHT SINGLE QUOTATION MARK}]t\b")
 _OPENERS: Final = _ARTICLES | {"i", "it", "our", "that", "they", "this", "we", "you", "your"}
 """Capitalized at the start of a sentence, but not names."""
@@ -29,9 +31,35 @@ def is_right(expected: str, answer: str, prompt: str = "") -> bool:
     if "</think>" in expected and "</think>" not in answer and "<think>" not in expected:
         return False  # the prompt has opened the reasoning, and the model has not finished it
     expected, answer = final_part(expected), final_part(answer)
-    return _repeats(_normalized(expected), _normalized(answer)) or _rewords(
-        expected, answer, prompt
+    forms = [expected]
+    # An answer that continues differently from the remark might contradict it.
+    if (main := _without_remark(expected, prompt)) and _breaks(answer) <= _breaks(main):
+        forms.append(main)
+    return any(
+        _repeats(_normalized(form), _normalized(answer)) or _rewords(form, answer, prompt)
+        for form in forms
     )
+
+
+def _without_remark(expected: str, prompt: str) -> str | None:
+    """Remove a short closing remark, which has no number, name or negation, from a stated value."""
+    if len(expected.split()) > 2 * _STATEMENT_WORDS[-1] or has_final_number(expected):
+        return None
+    given = _phrase(prompt)
+    for found in _PUNCTUATION.finditer(expected):
+        main, remark = expected[: found.start()], expected[found.start() :]
+        if (
+            len(main.split()) in _STATEMENT_WORDS
+            and any(_phrase(key) not in given for key in _keys(main.split()))
+            and not any(_keys(sentence.split()) for sentence in _SENTENCE_END.split(remark))
+            and not _NEGATION.search(_normalized(remark))
+        ):
+            return main
+    return None
+
+
+def _breaks(text: str) -> int:
+    return len(_CLAUSE_BREAK.findall(text))
 
 
 def _repeats(expected: str, answer: str) -> bool:
@@ -64,15 +92,18 @@ def _rewords(expected: str, answer: str, prompt: str) -> bool:
     known = given + _phrase(expected)
     if any(_is_key(term) and _phrase(term) not in known for term in answer.split()):
         return False
-    # The first word is capitalized whether it is a name or not.
-    keys = [t for index, t in enumerate(terms) if _has_digit(t) or (index and _is_key(t))]
     rest = _phrase(answer)
-    for key in (phrase for phrase in map(_phrase, keys) if phrase not in given):
+    for key in (phrase for phrase in map(_phrase, _keys(terms)) if phrase not in given):
         _, found, after = rest.partition(key)
         if not found:
             return False
         rest = f" {after}"
     return True
+
+
+def _keys(terms: list[str]) -> list[str]:
+    """Return a sentence's numbers and names. Its first word is capitalized whether it is a name or not."""
+    return [t for index, t in enumerate(terms) if _has_digit(t) or (index and _is_key(t))]
 
 
 def _is_key(term: str) -> bool:

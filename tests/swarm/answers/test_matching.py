@@ -94,6 +94,31 @@ def test_a_short_statement_is_judged_by_its_numbers_and_names(question, expected
     assert is_right(expected, answer, question) == right
 
 
+YEAR = "When did it arrive?", "It came to us in 1905. Ask a guide for more."
+
+
+@pytest.mark.parametrize(
+    ("question", "expected", "answer", "right"),
+    [
+        (*YEAR, "It came to us in 1905.", True),
+        (*YEAR, "It arrived in 1905.", True),
+        (*YEAR, "It came to us in 1950.", False),
+        (*YEAR, "It came to us in 1905. It was stolen at once.", False),
+        (*YEAR, "Ask a guide for more.", False),
+        ("Weight?", "Well: it weighs 85 grams, without a case.", "Well: it weighs 85 grams", True),
+        ("Fee?", "The fee is 5 euros, but not for you.", "The fee is 5 euros.", False),
+        ("Fee?", "The fee is 5 euros. Children pay 2.", "The fee is 5 euros.", False),
+        ("Where?", "We have shops in Ghent, Porto and more.", "We have shops in Ghent.", False),
+        ("How?", "Open Settings, then delete your account.", "Open Settings.", False),
+        ("How?", "Open the lid with care, then wait.", "Open the lid with care.", False),
+        ("Is Porto open?", "We are open in Porto, until noon.", "We are open in Porto.", False),
+        ("When?", "It came to us in 1905. " + "And so on. " * 9, "It came to us in 1905.", False),
+    ],
+)
+def test_a_closing_remark_may_be_omitted(question, expected, answer, right):
+    assert is_right(expected, answer, question) == right
+
+
 @given(st.text() | st.from_regex(r"[-0-9,.#a \\{}$\n]{0,20}", fullmatch=True), st.text())
 def test_any_text_matches_itself_and_can_be_compared(expected, other):
     assert is_right(expected, expected)
