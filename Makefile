@@ -15,7 +15,7 @@ MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclud
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo docs lint test test-journeys test-install test-all soak format clean
+.PHONY: help setup demo docs reference lint test test-journeys test-install test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -42,6 +42,9 @@ demo: setup ## Train a model on six local nodes, and kill some during the run.
 
 docs: setup ## Build the manual; open build/site/docs/index.html. Warnings and dead links fail.
 	$(BIN)/sphinx-build --quiet --fresh-env --fail-on-warning --conf-dir docs/site . build/site
+
+reference: setup ## Regenerate docs/reference from --help, the run-file schema and the docstrings.
+	$(BIN)/python -m docs.site.reference
 
 lint: setup ## Check formatting, lint and types.
 	$(BIN)/ruff format --check .

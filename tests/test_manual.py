@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from murmura.node.cli.entry import COMMANDS
 
 pytest.importorskip("myst_parser", reason="needs the extra `docs`")
 
-from docs.site import cli_reference, run_file_reference
+from docs.site import cli_reference, reference, run_file_reference
 
 ROOT = Path(__file__).parents[1]
 
@@ -23,6 +24,22 @@ def test_every_page_is_in_the_navigation() -> None:
     docs = ROOT / "docs"
     pages = {str(path.relative_to(docs).with_suffix("")) for path in docs.rglob("*.md")}
     assert pages - set((docs / "index.md").read_text("utf-8").splitlines()) == {"index"}
+
+
+@pytest.mark.parametrize("name", reference.PAGES)
+def test_a_generated_page_is_current(name: str) -> None:
+    stored = (reference.DIRECTORY / name).read_text("utf-8")
+    assert stored == reference.text_of(name), "run `make reference`"
+
+
+def test_the_python_reference_has_every_name_with_its_arguments() -> None:
+    page = reference.text_of("python.md")
+    for name in [*murmura.__all__, "TrainerCallback"]:
+        assert f"\n## murmura.{name}\n" in page
+    attach = page.partition("## murmura.attach\n")[2].partition("\n## ")[0]
+    assert re.findall(r"(?m)^    \**(\w+): ", attach) == list(
+        inspect.signature(murmura.attach).parameters
+    )
 
 
 def test_the_cli_reference_has_every_command() -> None:
@@ -34,16 +51,15 @@ def test_the_cli_reference_has_every_command() -> None:
 @pytest.mark.parametrize(
     ("key", "facts"),
     [
-        ("optimizer.beta2", "number, 0.0 to 1.0. *Default:* `0.95`."),
-        ("optimizer.lr_min", "*Optional.*"),
-        ("model.lora.rank", "integer, 1 to 4,096. *Required.*"),
-        ("data.chat.tools.quote_results", "boolean. *Default:* `false`."),
-        ("moe.route", '`"token"` or `"sample"`. *Default:* `"token"`.'),
+        ("optimizer.beta2", "number, 0.0 to 1.0; default `0.95`"),
+        ("optimizer.lr_min", "number, at least 0.0; optional"),
+        ("model.lora.rank", "integer, 1 to 4,096; required"),
+        ("data.chat.tools.quote_results", "boolean; default `false`"),
+        ("moe.route", '`"token"` or `"sample"`; default `"token"`'),
     ],
 )
 def test_a_key_has_its_type_bounds_and_default(key: str, facts: str) -> None:
-    entry = next(text for text in run_file_reference.page() if text.startswith(f"`{key}`\n"))
-    assert entry.endswith(facts)
+    assert f"- `{key}` ({facts})." in "\n".join(run_file_reference.page())
 
 
 @pytest.mark.parametrize(
@@ -68,6 +84,4 @@ def test_the_site_builds_without_warnings_or_dead_links(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "sphinx", "-qW", "-c", "docs/site", ".", tmp_path]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stderr
-    page = (tmp_path / "docs/reference/python.html").read_text("utf-8")
-    for name in [*murmura.__all__, "TrainerCallback"]:
-        assert f'id="murmura.{name}"' in page
+    assert "murmura.attach" in (tmp_path / "docs/reference/python.html").read_text("utf-8")

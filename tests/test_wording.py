@@ -65,7 +65,9 @@ def pages() -> Texts:
         "Makefile",
     )
     for pattern in patterns:
-        for path in filter(Path.is_file, ROOT.glob(pattern)):
+        # The signatures on that page keep their released names, and `python_api` checks its prose.
+        paths = set(ROOT.glob(pattern)) - {ROOT / "docs/reference/python.md"}
+        for path in filter(Path.is_file, paths):
             for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
                 yield f"{path.relative_to(ROOT)}:{number}", line
 

@@ -10,8 +10,13 @@ from murmura.node.cli.entry import murmura
 
 
 def page() -> Iterator[str]:
+    yield "# Command-line reference"
+    yield (
+        "`make reference` generates this page from the `--help` of every command."
+        " [Operating a node](../operations.md) explains settings and exit codes."
+    )
     settings = murmura.context_settings
-    return _sections(click.Context(murmura, info_name="murmura", terminal_width=88, **settings))
+    yield from _sections(click.Context(murmura, info_name="murmura", terminal_width=88, **settings))
 
 
 def _sections(context: click.Context) -> Iterator[str]:

@@ -11,23 +11,17 @@ project = "Murmura"
 release = murmura.__version__
 root_doc = "docs/index"
 include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**", "deploy/README.md"]
-include_patterns += ["protocols/**README.md"]
+include_patterns += ["protocols/**README.md", "swarm/corpus/README.md"]
 exclude_patterns = [".*", "build", "murmura"]
 extensions = [
     "docs.site.extension",
     "myst_parser",
-    "sphinx.ext.autodoc",
-    "sphinx.ext.napoleon",
     "sphinxcontrib.mermaid",
 ]
 
-default_role = "literal"
 myst_heading_anchors = 4
-myst_enable_extensions = ["deflist", "html_image"]
+myst_enable_extensions = ["html_image"]
 myst_fence_as_directive = ["mermaid"]
-autodoc_member_order = "bysource"
-autodoc_inherit_docstrings = False
-autodoc_preserve_defaults = True
 
 html_theme = "furo"
 html_search_scorer = str(Path(__file__).with_name("scorer.js"))

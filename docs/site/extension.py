@@ -1,4 +1,4 @@
-"""A Sphinx extension that fills the reference pages, and turns links to source files into downloads."""
+"""A Sphinx extension that turns links to source files into downloads."""
 
 from __future__ import annotations
 
@@ -8,23 +8,9 @@ from docutils import nodes
 from sphinx import addnodes
 from sphinx.application import Sphinx
 
-from docs.site import api_reference, cli_reference, run_file_reference
-
-REFERENCES = {
-    "docs/reference/cli": cli_reference.page,
-    "docs/reference/run-file": run_file_reference.page,
-    "docs/reference/python": api_reference.page,
-}
-
 
 def setup(app: Sphinx) -> None:
-    app.connect("source-read", _append_reference)
     app.connect("doctree-read", _link_other_markdown, priority=100)
-
-
-def _append_reference(app: Sphinx, name: str, source: list[str]) -> None:
-    if name in REFERENCES:
-        source[0] += "\n" + "\n\n".join(REFERENCES[name]()) + "\n"
 
 
 def _link_other_markdown(app: Sphinx, tree: nodes.document) -> None:

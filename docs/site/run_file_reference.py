@@ -19,6 +19,12 @@ _TYPES = {bool: "boolean", int: "integer", float: "number", str: "string", bytes
 
 
 def page() -> Iterator[str]:
+    yield "# Run-file keys"
+    yield (
+        "`make reference` generates this page from the schema that validates run files. The"
+        " defaults apply to omitted keys; `murmura new` writes tuned values."
+        " [The run file](../run.md) has examples."
+    )
     seen: set[type] = set()
     for path, shape in {"": _Common, **TABLES}.items():
         yield from table(path, shape, seen)
@@ -32,15 +38,16 @@ def table(path: str, shape: type, seen: set[type]) -> Iterator[str]:
     hints = get_type_hints(shape, include_extras=True)
     yield _heading(path, hints.get("kind"))
     yield inspect.cleandoc(shape.__doc__ or "")
-    subtables = []
+    subtables, entries = [], []
     for field in dataclasses.fields(shape):
         hint, key = hints[field.name], f"{path}.{field.name}".lstrip(".")
         if field.name == "kind" and get_origin(hint) is Literal:
             continue
         shapes = [item for item in _alternatives(hint) if dataclasses.is_dataclass(item)]
         subtables += [(key, item) for item in shapes]
-        text = _description(shape, field.name)
-        yield f"`{key}`\n: {text} *Type:* {_type(hint)}. {_default(field)}"
+        facts = f"- `{key}` ({_type(hint)}; {_default(field)})"
+        entries.append(f"{facts}. {_description(shape, field.name)}".rstrip())
+    yield "\n".join(entries)
     for key, item in subtables:
         yield from table(key, item, seen)
 
@@ -72,7 +79,8 @@ def _type(hint: Any) -> str:
     if origin is Annotated:
         return ", ".join([_type(arguments[0]), *map(_bounds, arguments[1:])])
     if origin is Literal:
-        return " or ".join(map(_value, arguments))
+        *others, last = map(_value, arguments)
+        return f"{', '.join(others)} or {last}" if others else last
     if origin is tuple:
         return f"list of ({_type(arguments[0])})"
     if origin is dict:
@@ -84,19 +92,21 @@ def _type(hint: Any) -> str:
 
 def _bounds(bound: Range | Size) -> str:
     text = f"at least {bound.low:,}" if bound.high >= 2**62 else f"{bound.low:,} to {bound.high:,}"
+    if bound.low == bound.high:
+        text = f"{bound.low:,}"
     return f"length {text}" if isinstance(bound, Size) else text
 
 
 def _default(field: dataclasses.Field[Any]) -> str:
     value = default_of(field)
     if value is dataclasses.MISSING:
-        return "*Required.*"
+        return "required"
     if hasattr(value, "kind"):
-        return f"*Default kind:* {_value(value.kind)}."
+        return f"default kind {_value(value.kind)}"
     is_derived = isinstance(value, float) and not value >= 0
     if value is None or is_derived or dataclasses.is_dataclass(value):
-        return "*Optional.*"
-    return f"*Default:* {_value(value)}."
+        return "optional"
+    return f"default {_value(value)}"
 
 
 def _value(value: Any) -> str:

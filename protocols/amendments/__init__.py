@@ -1,1 +1,1 @@
-"""Changes to a run, signed by its owner. docs/amending.md describes the protocol."""
+"""Changes to a run, signed by its owner. README.md describes the protocol."""

@@ -1,4 +1,4 @@
-"""Thresholds for updates, shards and means. docs/security.md explains the tests.
+"""Thresholds for updates, shards and means. README.md explains the tests.
 
 A size is the root mean square of a vector's elements.
 """

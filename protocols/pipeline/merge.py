@@ -11,7 +11,7 @@ Rules:
     former fellow members and follows them.
   - Only absent members of the last common record are believed, and only about a history of which they are members.
     Claims of non-members, or of members of this history, change nothing.
-  - Their claims are not verified: records are unsigned, and nothing proves a step. See docs/decisions.md.
+  - Their claims are not verified: records are unsigned, and nothing proves a step. See README.md.
   - Each node decides alone, so one side may briefly disagree, and both sides may yield at once. That loses nothing:
     a node that is not admitted resumes from disk (`restart`).
 """

@@ -17,16 +17,19 @@ from murmura.node.host.config import Effective, NodeConfig, flag_name, kind_of, 
 from murmura.node.host.logs import flush_all
 from murmura.protocols.run import RunSpec
 
+_RESTARTS = "Restarts (see `murmura help troubleshooting`)"
 _SETTINGS = {
-    "Run": {
-        "run": ("FILE", "Start or join the run defined by this run file."),
+    "Common options": {
         "join": ("INVITE", "Join a run with an invite from `murmura invite`."),
+        "run": ("FILE", "Start or join the run defined by this run file."),
         "private": ("", "When starting a run, require an invite to join it."),
         "name": ("NAME", "Name shown to peers instead of this node's ID, e.g. attic."),
-        "new_swarm": (
-            "",
-            "Start a new swarm alone, ignoring known peers and setting existing checkpoints aside.",
+        "device": ("DEVICE", "Compute device: auto, cpu, cuda or cuda:N."),
+        "http_listen": (
+            "[IP:]PORT",
+            "Serve metrics, health checks and the status page; IP defaults to loopback.",
         ),
+        "state_dir": ("DIR", "Directory for the node's identity and state; one for each node."),
     },
     "Data and model": {
         "data": ("PATH", "Local path of the run's data."),
@@ -48,7 +51,6 @@ _SETTINGS = {
         "encoding": ("NAME", "Encoding of non-Unicode files, e.g. cp1252."),
     },
     "Compute": {
-        "device": ("DEVICE", "Compute device: auto, cpu, cuda or cuda:N."),
         "threads": ("N", "Compute threads. [default: all cores but one]"),
         "nice": ("N", "CPU niceness, from 0 (equal share) to 19 (idle time only)."),
         "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
@@ -70,13 +72,16 @@ _SETTINGS = {
         "port_map": ("", "Ask the router to forward a port to this node (UPnP, NAT-PMP)."),
         "isolated_after_s": ("SECONDS", "Redial all known peers after this long without one."),
     },
-    "Checkpoints and recovery": {
+    "Checkpoints": {
         "checkpoints": ("", "Save checkpoints and resume from them after a restart."),
         "checkpoint_every_s": ("SECONDS", "Minimum time between checkpoints."),
         "checkpoint_every_steps": ("N", "Save every N steps instead; use the same N on all nodes."),
         "checkpoints_kept": ("N", "Checkpoints to keep for each part of the model."),
         "checkpoints_older_mb": ("MB", "Disk space for older checkpoints, kept at doubling ages."),
         "checkpoints_kept_days": ("DAYS", "Delete older checkpoints, except the newest."),
+    },
+    _RESTARTS: {
+        "new_swarm": ("", "Restart this run at step 0, alone, and set its checkpoints aside."),
     },
     "Schedule and shutdown": {
         "schedule_hours": ("HH:MM-HH:MM", "Train only during these hours, e.g. 22:00-07:00."),
@@ -92,10 +97,6 @@ _SETTINGS = {
     },
     "Monitoring": {
         "tensorboard_dir": ("DIR", "Write metrics for TensorBoard to this directory."),
-        "http_listen": (
-            "[IP:]PORT",
-            "Serve metrics, health checks and the status page; IP defaults to loopback.",
-        ),
         "http_hosts": ("NAME", "Additional host name that the status page accepts."),
         "transport_metrics_listen": (
             "PORT",
@@ -105,7 +106,6 @@ _SETTINGS = {
         "log_format": ("FORMAT", "Log format: text or json."),
     },
     "Files": {
-        "state_dir": ("DIR", "Directory for the node's identity and state."),
         "runtime_dir": ("DIR", "Directory for the control socket."),
     },
 }
@@ -229,14 +229,14 @@ def _with(effective: Effective, **settings: Any) -> Effective:
 @click.option(
     "--new-epoch",
     cls=GroupedOption,
-    heading="Checkpoints and recovery",
+    heading=_RESTARTS,
     is_flag=True,
     help="Resume from the available nodes' checkpoints without a quorum (this start only).",
 )
 @click.option(
     "--start-over",
     cls=GroupedOption,
-    heading="Checkpoints and recovery",
+    heading=_RESTARTS,
     is_flag=True,
     help="If the run file or the text has changed, start a new run instead of amending the old one.",
 )

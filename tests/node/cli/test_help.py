@@ -101,9 +101,11 @@ def test_run_lists_every_setting_once_under_a_heading(capsys: pytest.CaptureFixt
     assert run(["run", "--help"]) == exit_codes.OK
     text = capsys.readouterr().out
     listed = re.findall(
-        r"(?m)^  (--[\w-]+)", text.partition("\nRun:\n")[2].partition("\nOther options:\n")[0]
+        r"(?m)^  (--[\w-]+)",
+        text.partition("\nCommon options:\n")[2].partition("\nOther options:\n")[0],
     )
     assert sorted(listed) == sorted(
         [*map(flag_name, KEYS), "--config", "--new-epoch", "--start-over"]
     )
+    assert listed[:2] == ["--join", "--run"]
     assert "\nNetwork:\n  --listen MULTIADDR" in text
