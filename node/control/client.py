@@ -28,8 +28,9 @@ from murmura.node.host.node_user import as_root, followed, is_root, owner_of, pe
 from murmura.node.host.paths import Paths, sockets_of
 from murmura.protocols.errors import RemoteProtocolError
 
-TIMEOUT_S: Final = 5.0
-"""The daemon answers from memory in milliseconds; a machine that swaps may need seconds, more means it hangs."""
+TIMEOUT_S: Final = 30.0
+"""The daemon answers in milliseconds, except while it loads torch: Python holds the GIL until a
+shared library is read from disk, which takes many seconds on a slow or busy machine."""
 
 
 def open_control(paths: Paths) -> ControlClient:

@@ -44,8 +44,8 @@ CONNECTIONS_MAX: Final = 32
 """A few terminals and a monitoring agent; more is a mistake in a script."""
 IDLE_S: Final = 60.0
 """An open connection that asks nothing for a minute is closed; `status --watch` asks every second."""
-TRANSFER_S: Final = 5.0
-"""To receive one request, or to send one answer."""
+TRANSFER_S: Final = 30.0
+"""To receive one request, or to send one answer. Includes the daemon's own pauses while it loads torch."""
 LOOK_EVERY_S: Final = 10.0
 """Whether our socket is still there."""
 HANDLER_S: Final = 3700.0

@@ -41,13 +41,6 @@ def started() -> Iterator[list[Daemon]]:
         yield collected
 
 
-def command(*arguments: str, home: Path) -> subprocess.CompletedProcess[str]:
-    """Run a command; again while it says that the daemon is late, as it may be where many tests share a machine."""
-    while "did not answer within" in (done := murmura(*arguments, home=home)).stderr:
-        pass
-    return done
-
-
 def test_a_daemon_outlives_its_login_and_is_found_from_the_next(
     home: Path, started: list[Daemon]
 ) -> None:
@@ -74,19 +67,19 @@ def test_a_daemon_outlives_its_login_and_is_found_from_the_next(
         assert not any(" INFO " in line for line in shown)
         shutil.rmtree(session)
 
-        invite = command("invite", home=home).stdout.strip()
+        invite = murmura("invite", home=home).stdout.strip()
         guest = Daemon(home / "guest", "--join", invite)
         started.append(guest)
         guest.wait_ready()
         guest.wait_until(lambda s: s["network"]["peers"] == 1 and s["run"]["name"])
-        found = json.loads(command("status", "--json", home=home).stdout)
+        found = json.loads(murmura("status", "--json", home=home).stdout)
         assert found["node"]["pid"] == node.pid
         assert found["network"]["transport"]["restarts"] == 0
         # The process is replaced by one that rests: started again, with the same words, after all that is gone.
-        assert command("pause", home=home).returncode == exit_codes.OK
-        found = json.loads(command("status", "--json", home=home).stdout)
+        assert murmura("pause", home=home).returncode == exit_codes.OK
+        found = json.loads(murmura("status", "--json", home=home).stdout)
         assert (found["life"]["state"], found["node"]["pid"]) == ("paused", node.pid)
-        assert command("drain", home=home).returncode == exit_codes.OK
+        assert murmura("drain", home=home).returncode == exit_codes.OK
         assert node.wait(PATIENCE_S) == exit_codes.OK
     finally:
         node.kill()
@@ -103,8 +96,8 @@ def test_a_daemon_with_a_runtime_folder_of_its_own_is_found_by_its_state_folder(
     started.append(daemon)
     daemon.wait_ready()
     state = ("--state-dir", str(tmp_path / "node"))
-    found = json.loads(command("status", "--json", *state, home=tmp_path).stdout)
+    found = json.loads(murmura("status", "--json", *state, home=tmp_path).stdout)
     assert found["node"]["pid"] == daemon.process.pid
-    assert command("drain", *state, home=tmp_path).returncode == exit_codes.OK
+    assert murmura("drain", *state, home=tmp_path).returncode == exit_codes.OK
     assert daemon.process.wait(PATIENCE_S) == exit_codes.OK
-    assert command("status", *state, home=tmp_path).returncode == exit_codes.NOT_RUNNING
+    assert murmura("status", *state, home=tmp_path).returncode == exit_codes.NOT_RUNNING

@@ -7,6 +7,7 @@ import os
 import socket
 import stat
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -48,7 +49,12 @@ async def hang(params: Params) -> Any:
     await trio.sleep_forever()
 
 
-HANDLERS = {"echo": echo, "fail": fail, "refuse": refuse, "hang": hang}
+async def stall(params: Params) -> str:
+    time.sleep(6)  # noqa: ASYNC251 - blocks the event loop, as loading torch from a slow disk does
+    return "loaded"
+
+
+HANDLERS = {"echo": echo, "fail": fail, "refuse": refuse, "hang": hang, "stall": stall}
 
 
 def serve_while(path: Path, ask: Callable[[], Any]) -> Any:
@@ -146,6 +152,16 @@ def test_what_is_not_done_is_explained(tmp_path: Path, method: str, code: str, s
     with pytest.raises(ControlError, match=says) as caught:
         serve_while(path, partial(call, path, method))
     assert caught.value.code == code
+
+
+def test_a_command_waits_for_a_daemon_that_is_loading_its_libraries(tmp_path: Path) -> None:
+    path = tmp_path / "control.sock"
+
+    def ask() -> Any:
+        with ControlClient(path) as client:
+            return client.call("stall")
+
+    assert serve_while(path, ask) == "loaded"
 
 
 def test_a_command_that_takes_too_long_ends_at_the_clients_deadline(tmp_path: Path) -> None:
