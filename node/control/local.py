@@ -25,8 +25,10 @@ from murmura.node.host.paths import Paths
 MURMURA: Final = (sys.executable, "-P", "-m", "murmura")
 """`murmura`, in whatever way this interpreter was started. -P: the current folder is not searched for modules."""
 LOOPBACK: Final = ("--listen", "/ip4/127.0.0.1/tcp/0")
-READY_S: Final = 60.0
+READY_S: Final = 150.0
 """A loaded machine may take long; a daemon that ends instead is noticed at once."""
+EXIT_S: Final = 150.0
+"""A daemon outlasts its drain timeout for as long as it is writing its last checkpoint."""
 ASK_S: Final = 30.0
 """Several nodes that import torch at once on a small machine may each be late by seconds; people are not so patient."""
 _POLL_S: Final = 0.05
@@ -128,7 +130,7 @@ class LocalNode:
         self._pids |= living
         return living
 
-    def stop(self, timeout_s: float = 30.0) -> int:
+    def stop(self, timeout_s: float = EXIT_S) -> int:
         """Drain by SIGTERM and return the exit code."""
         return self.end(signal.SIGTERM, timeout_s)
 
@@ -136,7 +138,7 @@ class LocalNode:
         """End it as a power cut would."""
         return self.end(signal.SIGKILL, 10.0)
 
-    def end(self, number: signal.Signals, timeout_s: float = 30.0) -> int:
+    def end(self, number: signal.Signals, timeout_s: float = EXIT_S) -> int:
         """Send a signal, wait, and return the exit code."""
         self.family()
         self.process.send_signal(number)
@@ -173,7 +175,7 @@ class LocalNode:
         self.close()
 
 
-def stop_all(nodes: Iterable[LocalNode], timeout_s: float = 30.0) -> dict[LocalNode, int]:
+def stop_all(nodes: Iterable[LocalNode], timeout_s: float = EXIT_S) -> dict[LocalNode, int]:
     """Drain them all at once and return their exit codes."""
     nodes = list(nodes)
     for node in nodes:

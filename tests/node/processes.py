@@ -40,6 +40,7 @@ def environment(home: Path) -> dict[str, str]:
         "PATH": os.environ["PATH"],
         "PYTHONPATH": str(REPOSITORY),
         "MURMURA_NOTICES": "off",
+        "MURMURA_NICE": "0",  # at its default priority, a daemon would starve beside other tests
     }
 
 

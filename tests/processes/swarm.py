@@ -158,11 +158,15 @@ class ProcessSwarm:
         self.wait(lambda: len(pipeline(seen_by)["members"]) == count)
 
     def wait_whole(self) -> None:
-        """Wait until every node that runs is a member that has its stage's state, and steps are committed."""
+        """Wait until every running node is a member with its stage's state, and steps are committed.
+
+        A node that has just been cut off still reports that it is a member, so each must report it
+        again at a later step.
+        """
         living = self.living()
-        self.wait(lambda: all(_serves(node) for node in living))
-        self.wait_members(len(living), seen_by=living[0])
-        self.wait_steps(2, seen_by=living[0])
+        self.wait(lambda: all(_serves(node, len(living)) for node in living))
+        goal = self.step(living[0]) + 2
+        self.wait(lambda: all(_serves(node, len(living), goal) for node in living))
 
     def wait_steps(self, count: int, *, seen_by: Daemon) -> None:
         """Wait until so many further steps are committed."""
@@ -220,9 +224,10 @@ def pipeline(node: Daemon) -> dict[str, Any]:
     return found
 
 
-def _serves(node: Daemon) -> bool:
+def _serves(node: Daemon, members: int, step: int = 0) -> bool:
     found = pipeline(node)
-    return bool(found["member"] and found["synced"])
+    is_current = len(found["members"]) == members and (found["step"] or 0) >= step
+    return bool(found["member"] and found["synced"] and is_current)
 
 
 @contextmanager
