@@ -15,7 +15,7 @@ MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclud
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo docs reference lint test test-journeys test-install test-all soak format clean
+.PHONY: help setup demo docs reference lint test test-journeys test-install test-processes test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -61,9 +61,14 @@ test-journeys: setup ## The manual's commands, and the slower data-loss and secu
 test-install: setup ## Install the last commit with only its declared dependencies, and train.
 	$(BIN)/python -m benchmarks.first_run --json --any-speed
 
+# Each of these tests starts several daemons, so a further worker would starve them.
+test-processes: JOBS = $(shell nproc)
+test-processes: setup ## Every test that starts real processes, including the journeys.
+	$(PYTEST) -m "process and not soak"
+
 test-all: lint ## All of the above, every process test, simulator seed and injected bug.
-	$(PYTEST)
-	$(MAKE) test-install
+	$(PYTEST) -m "not process and not soak"
+	$(MAKE) test-processes test-install
 
 soak: setup ## The longest process tests, then MINUTES (30) of nodes joining and leaving.
 	$(BIN)/python -m pytest -q -m "process or soak" tests/processes tests/swarm tests/moe

@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -62,9 +61,8 @@ def test_three_friends_write_the_same_adapter(tmp_path: Path) -> None:
             started.callback(script.kill)
             if name == "a":
                 company = ["--join", invite_of(script, home / "log")]
-        until_s = time.monotonic() + PATIENCE_S
         for home, script in scripts.items():
-            script.communicate(timeout=max(1.0, until_s - time.monotonic()))
+            script.communicate(timeout=len(scripts) * PATIENCE_S)  # they share the cores
             assert script.returncode == 0, (home / "log").read_text()
     assert len({(home / "adapter/adapter_model.safetensors").read_bytes() for home in scripts}) == 1
     whole = transformers.AutoModelForCausalLM.from_pretrained(model)
