@@ -26,10 +26,22 @@ def test_every_page_is_in_the_navigation() -> None:
     assert pages - set((docs / "index.md").read_text("utf-8").splitlines()) == {"index"}
 
 
+@pytest.fixture(scope="module")
+def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Generate the pages in a new interpreter.
+
+    click caches a command's help option on first use, so a test that has invoked a subcommand
+    without its parent would change the help text in this one.
+    """
+    directory = tmp_path_factory.mktemp("reference")
+    subprocess.run([sys.executable, "-m", reference.__name__, directory], cwd=ROOT, check=True)
+    return directory
+
+
 @pytest.mark.parametrize("name", reference.PAGES)
-def test_a_generated_page_is_current(name: str) -> None:
+def test_a_generated_page_is_current(name: str, generated: Path) -> None:
     stored = (reference.DIRECTORY / name).read_text("utf-8")
-    assert stored == reference.text_of(name), "run `make reference`"
+    assert stored == (generated / name).read_text("utf-8"), "run `make reference`"
 
 
 def test_the_python_reference_has_every_name_with_its_arguments() -> None:

@@ -1,7 +1,8 @@
-"""Write the generated pages of docs/reference: `make reference`."""
+"""Write the generated pages of docs/reference, as `make reference` does, or to a given directory."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -19,6 +20,10 @@ def text_of(name: str) -> str:
     return "\n\n".join(filter(None, PAGES[name]())) + "\n"
 
 
+def write(directory: Path) -> None:
+    for name in PAGES:
+        (directory / name).write_text(text_of(name), "utf-8")
+
+
 if __name__ == "__main__":
-    for page in PAGES:
-        (DIRECTORY / page).write_text(text_of(page), "utf-8")
+    write(Path(sys.argv[1]) if sys.argv[1:] else DIRECTORY)
