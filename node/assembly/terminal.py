@@ -119,7 +119,10 @@ def checkpoint_line(node: Node) -> str:
         return f"the newest checkpoint is still that of step {step:,}; `murmura run` resumes"
     if progress.step is not None and not node.run.shares_steps:
         step = progress.step
-    return f"checkpoint saved at step {step:,}; `murmura run` resumes"
+    then = (
+        "`murmura export PATH` writes the model" if progress.finished else "`murmura run` resumes"
+    )
+    return f"checkpoint saved at step {step:,}; {then}"
 
 
 async def show(node: Node) -> None:

@@ -389,7 +389,10 @@ class TrainingService:
                 " a copy of that member's state directory with `murmura export PATH --also DIR`",
             ) from error
         except ExportRefusedError as error:
-            raise NodeError(str(error), "try again in a moment") from error
+            raise NodeError(
+                str(error),
+                "try again in a moment; `murmura checkpoints export PATH` writes a stored model",
+            ) from error
         except CheckpointRefusedError as error:
             raise NodeError(
                 f"the checkpoint cannot be read: {error}",

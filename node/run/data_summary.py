@@ -39,7 +39,7 @@ def _validation(found: Survey) -> str:
     if corpus.given:
         return f"{size} from the dataset's own split"
     return (
-        f"{size}, sampled and never trained on (`murmura eval run.toml --list` lists them, and"
+        f"{size}, sampled and never trained on (during the run `murmura eval --list` lists them;"
         " `murmura new PATH --validation 0` trains on all)"
     )
 

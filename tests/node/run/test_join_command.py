@@ -45,7 +45,7 @@ def test_the_printed_command_trains_and_each_stop_names_its_checkpoint(
         await world.nursery.start(first.checkpoints.run)
         assert checkpoint_line(first).startswith("no checkpoint was written")
         await until(await train(world, first), finished)
-        assert checkpoint_line(first).startswith("checkpoint saved at step 3;")
+        assert checkpoint_line(first).startswith("checkpoint saved at step 3; `murmura export")
 
         second = await world.node(
             "two", join=given["join"], data=given["text"], threads=1, nice=0, checkpoints=False
