@@ -15,8 +15,8 @@ import torch
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
+from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.tokenizer import start_tokens
-from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.models.registry import build_stage
 
 _PROGRAM: Final = "llama-perplexity"

@@ -21,16 +21,16 @@ from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import ByteTransformerSpec, StartSpec, start_digest
 from murmura.protocols.schema import encode
+from murmura.swarm.export.single_file import write_tensors
+from murmura.swarm.export.stored_model import parameters_of
+from murmura.swarm.export.writing import describe
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
-from murmura.swarm.learner.saving import describe
 from murmura.swarm.mode import ExportRefusedError, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.checkpoint import WHOLE
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.export import write_tensors
 from murmura.swarm.state.part import PartFacts
-from murmura.swarm.state.stored_model import parameters_of
 from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 8

@@ -35,7 +35,7 @@ def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.corpus.opening import open_text, token_count  # loads numpy
+    from murmura.swarm.data.corpus.opening import open_text, token_count  # loads numpy
 
     assert isinstance(run.data, TextSpec)
     return f"{token_count(open_text(run, path=path))} bytes, hash {run.data.sha256[:8]} matches the run"

@@ -44,7 +44,7 @@ from murmura.protocols.run import ByteTransformerSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.corpus.opening import open_text
+from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer

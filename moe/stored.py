@@ -21,10 +21,10 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
 from murmura.protocols.state_calls import PartName
+from murmura.swarm.export.single_file import ExportError
+from murmura.swarm.export.stored_model import PartsMissingError, StoredModel, load_parameters
 from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
-from murmura.swarm.state.export import ExportError
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-from murmura.swarm.state.stored_model import PartsMissingError, StoredModel, load_parameters
 
 log = logging.getLogger(__name__)
 

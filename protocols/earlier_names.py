@@ -1,32 +1,45 @@
-"""Import aliases for the module names of earlier releases.
+"""Import aliases for the names of earlier releases.
 
-`node`, `swarm`, `moe` and `protocols` used to be top-level packages, and some of their modules have
-moved. An alias is the same module object as its target, so classes and registries exist only once.
-
-This module resolves names below a package that is already an alias. `murmura._import_hook` decides
-whether a top-level name is ours at all. Nothing in the project itself uses an earlier name.
+`node`, `swarm`, `moe` and `protocols` used to be top-level packages, and some modules, classes and
+functions have moved. An alias is the same object as its target, so classes and registries exist only
+once. `murmura._import_hook` decides whether a top-level name is ours at all. Nothing in the project
+itself uses an earlier name.
 """
 
 from __future__ import annotations
 
+import functools
 import importlib
 import importlib.util
+import pkgutil
 import sys
 from collections.abc import Sequence
 from importlib.abc import InspectLoader, Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
-from typing import Final, cast
+from typing import Any, Final, cast
 
 _PREFIX: Final = "murmura."
 
 MOVED: Final = {
-    "node.checkpoint_export": "node.run.checkpoint_export",
+    "node.checkpoint_export": "node.export.checkpoints",
     "node.config": "node.host.config",
     "node.embedded": "node.script.join",
     "node.experts": "node.script.experts",
     "node.local": "node.control.local",
     "node.optimizer": "node.script.optimizer",
+    "node.run.best_export": "node.export.best",
+    "node.run.checkpoint_export": "node.export.checkpoints",
+    "node.run.creating": "node.create.run_file",
+    "node.run.data_summary": "node.create.data_summary",
+    "node.run.export_options": "node.export.options",
+    "node.run.fitting": "node.create.fitting",
+    "node.run.length": "node.create.length",
+    "node.run.new": "node.create.byte_model",
+    "node.run.new_method": "node.create.method",
+    "node.run.new_options": "node.create.options",
+    "node.run.new_own": "node.create.own_data",
+    "node.run.new_tuned": "node.create.fine_tuning",
     "node.runfile": "node.run.file",
     "protocols.experts": "protocols.moe",
     "protocols.experts.epoch": "protocols.moe.generation",
@@ -35,11 +48,42 @@ MOVED: Final = {
     "protocols.ledger.epoch": "protocols.pipeline.term",
     "protocols.public": "protocols.run.public",
     "protocols.run.pipeline": "protocols.pipeline.settings",
+    "swarm.chat": "swarm.data.chat",
+    "swarm.corpus": "swarm.data.corpus",
+    "swarm.data.chats": "swarm.data.legacy.chats",
+    "swarm.data.documents": "swarm.data.legacy.documents",
+    "swarm.data.text": "swarm.data.legacy.text",
+    "swarm.datasets": "swarm.data.examples",
     "swarm.endpoints": "swarm.calls.endpoints",
+    "swarm.gguf_export": "swarm.export.gguf",
     "swarm.gossip.own_model": "swarm.whole_model.own_model",
+    "swarm.huggingface.export_config": "swarm.export.huggingface.config",
+    "swarm.huggingface.precision": "swarm.export.huggingface.precision",
+    "swarm.huggingface.saving": "swarm.export.huggingface.saving",
+    "swarm.huggingface.shards": "swarm.export.huggingface.shards",
+    "swarm.huggingface.trained": "swarm.export.huggingface.trained",
+    "swarm.learner.attached": "swarm.script.attached",
+    "swarm.learner.consistency": "swarm.script.consistency",
+    "swarm.learner.identity": "swarm.script.identity",
+    "swarm.learner.saving": "swarm.export.writing",
+    "swarm.learner.script": "swarm.script.thread",
+    "swarm.learner.unshared": "swarm.script.unshared",
     "swarm.schedule": "swarm.hosting.schedule",
+    "swarm.state.export": "swarm.export.single_file",
+    "swarm.state.stored_model": "swarm.export.stored_model",
+    "swarm.state.text_model": "swarm.inference.text_model",
+    "swarm.whole_model.fingerprints": "swarm.script.fingerprints",
 }
 """Earlier name -> present name below `murmura`, for modules and whole packages."""
+
+RENAMED: Final = {
+    "protocols.pipeline.announcements:Gossip": "Announcer",
+    "protocols.pipeline.calls:HandedCall": "DirectCall",
+    "swarm.data.legacy.text:is_within": "swarm.data.places:is_within",
+    "swarm.data.sequences:Dataset": "swarm.data.legacy.sampler:Dataset",
+}
+"""`present module:earlier name` -> its name now, with the module if that is another."""
+_WITH_RENAMED: Final = {_PREFIX + key.partition(":")[0] for key in RENAMED}
 
 
 def present_name(name: str) -> str | None:
@@ -47,18 +91,18 @@ def present_name(name: str) -> str | None:
     moved, rest = name, ""
     while moved:
         if moved in MOVED:
-            return MOVED[moved] + rest
+            return present_name(MOVED[moved] + rest) or MOVED[moved] + rest
         moved, _, last = moved.rpartition(".")
         rest = f".{last}{rest}"
     return None
 
 
-def alias_spec(name: str) -> ModuleSpec | None:
+def alias_spec(name: str, prefix: str = "") -> ModuleSpec | None:
     """Return a spec that imports one of our modules by its earlier name, or None if none had it."""
     target = importlib.util.find_spec(_PREFIX + (present_name(name) or name))
     if target is None:
         return None
-    spec = ModuleSpec(name, _AliasLoader(target), origin=target.origin)
+    spec = ModuleSpec(prefix + name, _AliasLoader(target), origin=target.origin)
     spec.submodule_search_locations = target.submodule_search_locations
     return spec
 
@@ -84,10 +128,29 @@ class _AliasLoader(Loader):
         return cast("InspectLoader", self._target.loader).get_code(self._target.name)
 
 
+def _renamed(module: str, name: str) -> Any:
+    """The `__getattr__` of a module in `RENAMED`."""
+    if (present := RENAMED.get(f"{module.removeprefix(_PREFIX)}:{name}")) is None:
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+    return pkgutil.resolve_name(_PREFIX + present if ":" in present else f"{module}:{present}")
+
+
+class _RenamingLoader(SourceFileLoader):
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        vars(module)["__getattr__"] = functools.partial(_renamed, module.__name__)
+
+
 class _SubmoduleFinder(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if fullname in _WITH_RENAMED and (spec := PathFinder.find_spec(fullname, path)):
+            spec.loader = _RenamingLoader(fullname, str(spec.origin))
+            return spec
+        if fullname.startswith(_PREFIX):
+            name = fullname.removeprefix(_PREFIX)
+            return alias_spec(name, _PREFIX) if present_name(name) else None
         parent = fullname.rpartition(".")[0]
         real_name = getattr(sys.modules.get(parent), "__name__", None)
         is_alias = real_name == _PREFIX + (present_name(parent) or parent)

@@ -21,7 +21,7 @@ import click
 from benchmarks.answers.daemons import Tuned, tune
 from benchmarks.answers.faqs import FAQS, Fact, facts_of, write_table
 from benchmarks.workers import processor
-from murmura.node.run.new_tuned import FACT_PASSES
+from murmura.node.create.fine_tuning import FACT_PASSES
 from murmura.swarm.hosting.threads import load_torch
 
 AT_LEAST: Final = {"right_shared": 0.95, "right_own_data": 0.9}

@@ -21,8 +21,8 @@ from benchmarks.byzantine.trial import Outcome, Trial, train
 from benchmarks.own_data.texts import read_texts, write_dataset
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed, single
+from murmura.node.create.own_data import OwnData
 from murmura.node.host.limits import processor
-from murmura.node.run.new_own import OwnData
 
 BOUNDS: Final = {
     "loss_ratio_to_honest_only": 1.03,

@@ -11,7 +11,7 @@ import torch
 from benchmarks.collective.population import Population
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 

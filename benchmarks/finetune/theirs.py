@@ -15,7 +15,7 @@ from trl import SFTConfig, SFTTrainer
 
 from benchmarks.finetune.data import Example
 from murmura.protocols.run import AdamWSpec, HuggingFaceSpec, RunSpec
-from murmura.swarm.corpus.order import sample_at
+from murmura.swarm.data.corpus.order import sample_at
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.huggingface.causal_lm import PREFIX
 from murmura.swarm.models.registry import build_stage

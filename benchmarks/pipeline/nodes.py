@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.control.local import MURMURA, LocalNode
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.text import read_text
 
 PATTERN: Final = "{stdlib}/*.py"
 RUN: Final = """

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.scaling.runs import new_file, parsed
-from murmura.node.run.new_own import OwnData
+from murmura.node.create.own_data import OwnData
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from tests.fakes.signer import SeededSigner

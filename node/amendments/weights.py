@@ -54,8 +54,8 @@ def capture_any(store: Store, daemon: Daemon | None) -> tuple[int, str]:
 
 
 def _write_stored(path: Path, store: Store, *, best: bool) -> int:
-    from murmura.node.run.best_export import export_best  # these load torch
-    from murmura.node.run.checkpoint_export import export_checkpoints
+    from murmura.node.export.best import export_best  # these load torch
+    from murmura.node.export.checkpoints import export_checkpoints
 
     run, folder = store.active().run, store.folder / FOLDER
     found, refused = scan(folder, run.run_id)
@@ -79,8 +79,8 @@ def _write_step(path: Path, store: Store, daemon: Daemon | None, step: int) -> i
 
     Work that this node has left behind comes first, because its notice names this command.
     """
-    from murmura.node.run.best_export import export_best
-    from murmura.node.run.checkpoint_export import export_checkpoints
+    from murmura.node.export.best import export_best
+    from murmura.node.export.checkpoints import export_checkpoints
 
     chain, known = store.active(), set()
     run = chain.run

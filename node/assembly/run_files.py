@@ -25,7 +25,7 @@ from murmura.protocols.run.files import (
     list_of,
     list_untrusted,
 )
-from murmura.swarm.corpus.source import save_prepared
+from murmura.swarm.data.corpus.source import save_prepared
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import SparseModel

@@ -19,12 +19,12 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.phase_start import begins_phase
 from murmura.node.assembly.run_files import RunFiles
 from murmura.node.errors import NodeError
+from murmura.node.export.options import NEWEST_IS_BEST, check_options, no_best_model
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import NO_DISPLAY
 from murmura.node.modes import build_mode
-from murmura.node.run.export_options import NEWEST_IS_BEST, check_options, no_best_model
 from murmura.node.run.file import check_wishes, options_of, refused_pattern
 from murmura.node.run.file_places import (
     TEXT,
@@ -408,6 +408,6 @@ class TrainingService:
 
 
 def _check_gguf(path: Path, run: RunSpec) -> None:
-    from murmura.swarm.gguf_export.writing import check_gguf  # loads torch
+    from murmura.swarm.export.gguf.writing import check_gguf  # loads torch
 
     check_gguf(path, run)

@@ -92,7 +92,7 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
     Args:
       kept: the run file that was generated for this place, if it exists.
     """
-    from murmura.swarm.corpus.source import text_mismatch
+    from murmura.swarm.data.corpus.source import text_mismatch
 
     original = read_run_file(kept, known=lambda _: True) if kept.exists() else None
     own = Stored.of(paths, original.run_id) if original else None

@@ -11,9 +11,9 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.run import DocumentsSpec, TextSpec, TurnsSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.shown import counted, shown
-from murmura.swarm.data.documents import Documents, read_documents
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.documents import Documents, read_documents
+from murmura.swarm.data.legacy.text import read_text
 
 LEFT_OUT_SHOWN: Final = 20
 """Lines that still show the table on a screen; `--files` shows the rest."""

@@ -13,22 +13,22 @@ from safetensors.torch import load_file
 
 from murmura.node.amendments.stored_run import stored_run
 from murmura.node.errors import NodeError
+from murmura.node.export.checkpoints import write_model
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.paths import Paths
-from murmura.node.run.checkpoint_export import write_model
 from murmura.node.run.forecast import room_for_activations
 from murmura.node.run.last_run import last_run_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.learner.personal import Personal, personalize
 from murmura.swarm.mode_info import Merge
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
-from murmura.swarm.state.stored_model import StoredModel
 
 
 def export_personal(

@@ -11,7 +11,7 @@ from murmura.node.errors import NodeError
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import RunSpec, TextSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.text import read_text
 
 STDLIB: Final = "{stdlib}/*.py"
 """Text that every machine with Python has. Without the packages: 4.7 MB are read sooner than 16."""

@@ -14,19 +14,18 @@ from murmura.node.run.model import open_model
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.chat.derive import derive_format
-from murmura.swarm.chat.probes import TOOL_CALL
-from murmura.swarm.corpus.encoding import ByteEncoder, TokenEncoder, Vocabulary
-from murmura.swarm.corpus.survey import DEFAULT_LIMITS
+from murmura.swarm.data.chat.derive import derive_format
+from murmura.swarm.data.chat.probes import TOOL_CALL
+from murmura.swarm.data.corpus.encoding import ByteEncoder, TokenEncoder, Vocabulary
+from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.single_file import read_export
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
-from murmura.swarm.huggingface.folder import has_weights, read_json
-from murmura.swarm.huggingface.saving import ABOUT
+from murmura.swarm.huggingface.folder import ABOUT, has_weights, read_json
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
-from murmura.swarm.state.export import read_export
-from murmura.swarm.state.text_model import TextModel
+from murmura.swarm.inference.text_model import TextModel
 
 Model: TypeAlias = TextModel | TokenTextModel
 

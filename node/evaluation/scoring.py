@@ -14,7 +14,7 @@ from murmura.node.evaluation.models import Model
 from murmura.node.evaluation.rows import Rows
 from murmura.swarm.answers.asking import ask_together, batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
-from murmura.swarm.corpus.split import Sequences
+from murmura.swarm.data.corpus.split import Sequences
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.text_model import TokenTextModel
 

@@ -25,10 +25,9 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.invite import InviteError, invite_from_text
 from murmura.protocols.run import RunSpec, TextSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.data.documents import read_documents
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.errors import DataError, DataMismatchError
+from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.places import beside, is_within
-from murmura.swarm.data.text import DataMismatchError
 from murmura.swarm.mode_info import NodeOptions
 
 _MOVED: Final = {

@@ -14,10 +14,10 @@ from murmura.node.host.meant import value_at, written_right
 from murmura.protocols.run import DocumentsSpec, RunSpec, TextSpec
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.data.documents import read_documents
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.legacy.documents import read_documents
+from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.data.places import beside
-from murmura.swarm.data.text import read_text
 
 _SEE_HELP: Final = "see `murmura help run-file`"
 _MISSING: Final = "is required but missing"

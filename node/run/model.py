@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from murmura.node.errors import ConfigError
 from murmura.node.modes import MODES
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.single_file import ExportError, load_model, read_export
 from murmura.swarm.huggingface.folder import is_gguf
+from murmura.swarm.inference.text_model import TextModel
 from murmura.swarm.models.registry import UnknownModelError
-from murmura.swarm.state.export import ExportError, load_model, read_export
-from murmura.swarm.state.text_model import TextModel
 
 if TYPE_CHECKING:
     from murmura.swarm.huggingface.text_model import TokenTextModel

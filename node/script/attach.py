@@ -45,11 +45,11 @@ from murmura.node.script.schedule import SeekableSchedule, is_step_based
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, ScriptModelSpec
 from murmura.protocols.run.security import SecuritySpec
-from murmura.swarm.learner.attached import AttachedLearner
-from murmura.swarm.learner.consistency import ConsistencyMonitor
-from murmura.swarm.learner.script import WITHOUT_END, NetworkEndedError, ScriptThread
-from murmura.swarm.learner.unshared import UnsharedState
 from murmura.swarm.mode import Mode, RunContext
+from murmura.swarm.script.attached import AttachedLearner
+from murmura.swarm.script.consistency import ConsistencyMonitor
+from murmura.swarm.script.thread import WITHOUT_END, NetworkEndedError, ScriptThread
+from murmura.swarm.script.unshared import UnsharedState
 
 log = logging.getLogger(__name__)
 

@@ -32,9 +32,10 @@ from murmura.swarm.collective.script import ScriptCollectiveMode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.script import ScriptGossipMode
 from murmura.swarm.hosting.torch_state import closure_problem, name_of
-from murmura.swarm.learner.attached import ScriptLearner
-from murmura.swarm.learner.consistency import ConsistencyMonitor
-from murmura.swarm.learner.script import (
+from murmura.swarm.mode import Mode, RunContext
+from murmura.swarm.script.attached import ScriptLearner
+from murmura.swarm.script.consistency import ConsistencyMonitor
+from murmura.swarm.script.thread import (
     WITHOUT_END,
     Company,
     NetworkEndedError,
@@ -43,8 +44,7 @@ from murmura.swarm.learner.script import (
     model_spec,
     named_parameters,
 )
-from murmura.swarm.learner.unshared import UnsharedState
-from murmura.swarm.mode import Mode, RunContext
+from murmura.swarm.script.unshared import UnsharedState
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 from murmura.protocols.shown import counted
-from murmura.swarm.learner.script import Company
+from murmura.swarm.script.thread import Company
 
 _EVERY_S: Final = 60.0
 """Between two lines while nobody comes or goes."""

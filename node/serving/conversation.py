@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import closing
 
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.examples.example import Message
 from murmura.swarm.inference.completion import Completion, chat_prompt
 from murmura.swarm.inference.model import LanguageModel
 from murmura.swarm.inference.sampling import Sampling

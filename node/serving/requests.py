@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from murmura.protocols.schema import Fraction, Natural, Positive, Range, SchemaError, Size, decode
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.examples.example import Message
 from murmura.swarm.inference.completion import Completion, chat_prompt
 from murmura.swarm.inference.model import LanguageModel
 from murmura.swarm.inference.sampling import Sampling

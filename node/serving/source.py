@@ -22,11 +22,11 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.chat import format_of, has_template
+from murmura.swarm.huggingface.folder import ABOUT
 from murmura.swarm.huggingface.language_model import language_model, template_renderer
-from murmura.swarm.huggingface.saving import ABOUT
 from murmura.swarm.inference.byte_model import byte_model
 from murmura.swarm.inference.model import LanguageModel, Session, SlidingSession
-from murmura.swarm.state.text_model import TextModel
+from murmura.swarm.inference.text_model import TextModel
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,7 +52,3 @@ class Announcer:
     def forget(self) -> None:
         """Forget the announcers. A member queries other members instead."""
         self.spreaders = ()
-
-
-Gossip = Announcer
-"""Its name in an earlier release."""

@@ -125,10 +125,6 @@ class DirectCall:
     """The result of the previous attempt is being pushed to this member."""
 
 
-HandedCall = DirectCall
-"""Its name in an earlier release."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FetchCall:
     """Member -> member: send your output or input gradient for this trainer's microbatch, in its wire encoding."""

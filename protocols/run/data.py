@@ -112,7 +112,7 @@ class SplitSpec:
 class ExamplesSpec(DocumentsSpec):
     """A dataset of documents and conversations, trained in shuffled passes. `murmura new` writes it.
 
-    The hash covers the examples and their given splits (`swarm.datasets.prepared`).
+    The hash covers the examples and their given splits (`swarm.data.examples.prepared`).
     """
 
     ADDED: ClassVar[tuple[str, ...]] = ("split",)

@@ -10,8 +10,8 @@ import numpy as np
 
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.matching import final_part, is_right
-from murmura.swarm.corpus.order import permutation
-from murmura.swarm.corpus.split import Corpus, Sequences
+from murmura.swarm.data.corpus.order import permutation
+from murmura.swarm.data.corpus.split import Corpus, Sequences
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -12,7 +12,7 @@ from murmura.protocols.answers import Answers, Score
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.asking import batches_of
 from murmura.swarm.answers.questions import Question, conversations, questions_in, shuffled
-from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.corpus.split import Corpus
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from murmura.protocols.frames import Limits
 from murmura.protocols.handshake import check_hello, protocol_of
@@ -21,6 +21,10 @@ from murmura.swarm.calls import Answer, Incoming, Refusal, Service
 if TYPE_CHECKING:
     from murmura.swarm.calls import Guard, Rates
     from murmura.swarm.calls.service import AnswerRequest
+
+HEADER_BYTES: Final = 64 * 1024
+SHORT: Final = Limits(header_bytes_max=HEADER_BYTES, body_bytes_max=0, tensors_max=0)
+"""The limits of a message without tensors."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,7 +77,7 @@ from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.exchange import AVERAGING_SERVICE, Chunk
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.collective.fetching import Fetcher
 from murmura.swarm.collective.holder import History, Holder, member_name
 from murmura.swarm.collective.info import OUTER
@@ -91,7 +91,7 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.transfer import Snapshots
-from murmura.swarm.whole_model.peer import SHORT, Hooks, WholeModelPeer
+from murmura.swarm.whole_model.peer import Hooks, WholeModelPeer
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""The collective mode for a model that a user's script trains; see `swarm.learner.script`."""
+"""The collective mode for a model that a user's script trains; see `swarm.script.thread`."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectivePeer
-from murmura.swarm.learner.script import Company
 from murmura.swarm.resources import Resources
+from murmura.swarm.script.thread import Company
 from murmura.swarm.tensors.wire import bytes_of
 from murmura.swarm.whole_model.script import ScriptMode
 

@@ -6,9 +6,12 @@ Nothing is guessed from how often letters occur. Such a guess differs between ve
 from __future__ import annotations
 
 import codecs
+import io
+from collections.abc import Iterator
 from typing import Final, get_args
 
 from murmura.protocols.run.data import CodePage
+from murmura.swarm.data.errors import ENCODING_HINT, UnreadableError
 
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
@@ -85,3 +88,24 @@ def _is_wide(low: bytes, high: bytes) -> bool:
         and high.count(0) * 2 > len(high)
         and all(byte >= 0x20 or byte in b"\t\n\r" for byte in low)
     )
+
+
+_BLOCK: Final = 1 << 16
+
+
+def decoding_problem(problem: UnicodeDecodeError, encodings: tuple[str, ...]) -> str:
+    """Explain why none of the encodings fits, given the error of the first."""
+    if encodings[0] != "utf-8":
+        return f"is marked as {encodings[0].upper()} but cannot be decoded: {problem.reason}"
+    if len(encodings) > 1:
+        return f"is neither UTF-8 nor {encodings[1]}"
+    ways = ways_to_read(problem.object, problem.start)
+    return f"is not UTF-8: {ENCODING_HINT}" + (f"; a sample word reads {ways}" if ways else "")
+
+
+def plain_blocks(stream: io.TextIOWrapper) -> Iterator[str]:
+    """Yield a text file in blocks. Raises UnreadableError if it is binary."""
+    while block := stream.read(_BLOCK):
+        if "\0" in block:
+            raise UnreadableError("is not text: it contains NUL bytes")
+        yield block

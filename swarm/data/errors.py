@@ -34,3 +34,24 @@ class TooLargeError(DataError):
 
 class UnreadableError(Exception):
     """One file cannot be read as text. The message goes on where the file's name ends: `is damaged`."""
+
+
+class DataMismatchError(DataError):
+    """The files here are not the ones the run names."""
+
+    def __init__(
+        self, *, where: str, expected: str, found: str, files: int, note: str = ""
+    ) -> None:
+        """
+        Args:
+          note: what more there is to say, from a comma on.
+        """
+        super().__init__(
+            f"the text at {where} ({files} files) is not what this run trains on: its hash is {found}, "
+            f"expected {expected}; point {DATA_SETTING} at the run's text"
+            + (", or use the Python version the run was made with" if "{stdlib}" in where else "")
+            + f"{note}. {OWN_DATA_HINT}"
+        )
+        self.where = where
+        self.expected = expected
+        self.found = found

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import glob
 import sysconfig
-from collections.abc import Iterator, Sequence
+import unicodedata
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -81,3 +82,23 @@ def _split(pattern: str) -> tuple[Path, str]:
         if _GLOB_CHARACTERS & set(part):
             return Path(*parts[:index]), "/".join(parts[index:])
     return Path(*parts), ""
+
+
+_CLUTTER: Final = frozenset(("desktop.ini", "thumbs.db", "ehthumbs.db", "icon\r", "__macosx"))
+"""What systems leave in folders, in lower case; hidden files never come so far."""
+
+
+def ordered(files: Iterable[tuple[str, Path]]) -> list[tuple[str, Path]]:
+    """Return (name, path) without what systems leave behind, in an order that is the same on every machine."""
+    found = [
+        # Macs take names apart into letters and accents, others keep them as they were typed.
+        (unicodedata.normalize("NFC", name or path.name), name, path)
+        for name, path in files
+        if not any(_is_clutter(part) for part in (name or path.name).lower().split("/"))
+    ]
+    return [(shown, path) for shown, _, path in sorted(found)]
+
+
+def _is_clutter(part: str) -> bool:
+    """Tell whether a system or an editor put this here: `~$letter.docx` says only that somebody has letter.docx open."""
+    return part in _CLUTTER or part.startswith("~$") or part.endswith("~")

@@ -77,7 +77,7 @@ from murmura.swarm.calls import (
     Refusal,
     WireTensor,
 )
-from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.endpoints import HEADER_BYTES, SHORT, Endpoint
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
@@ -91,7 +91,7 @@ from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
 from murmura.swarm.tensors.wire import from_wire, to_wire
-from murmura.swarm.whole_model.peer import HEADER_BYTES, SHORT, Hooks, WholeModelPeer
+from murmura.swarm.whole_model.peer import Hooks, WholeModelPeer
 
 log = logging.getLogger(__name__)
 

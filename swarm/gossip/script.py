@@ -1,4 +1,4 @@
-"""Gossip for a model that somebody's own script trains, see `swarm.learner.script`."""
+"""Gossip for a model that somebody's own script trains, see `swarm.script.thread`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from murmura.swarm.gossip.mode import GossipMode
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.learner.learner import TrainedBatch
-from murmura.swarm.learner.script import Company
 from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.script.thread import Company
 from murmura.swarm.whole_model.script import ScriptMode
 
 

@@ -17,6 +17,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_untrusted
 from murmura.swarm.data.errors import DataError
 
+ABOUT: Final = "murmura.json"
+"""In an export: the run that the model comes from."""
 CONFIG: Final = "config.json"
 GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"

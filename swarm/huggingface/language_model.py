@@ -13,10 +13,10 @@ from torch import Tensor
 
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.chat.errors import UnsupportedError
-from murmura.swarm.chat.render import render_prompt
-from murmura.swarm.chat.template import Template
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.chat.errors import UnsupportedError
+from murmura.swarm.data.chat.render import render_prompt
+from murmura.swarm.data.chat.template import Template
+from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.config import open_config

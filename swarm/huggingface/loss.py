@@ -25,7 +25,7 @@ def example_losses(module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
     Args:
       module: a `CausalLm`, whole or the last stage. In training mode its router loss is added.
       x: tokens (B, T), or the previous stage's activations (B, T, width).
-      targets: (B, T), as `swarm.corpus.samplers.ExampleSampler` describes.
+      targets: (B, T), as `swarm.data.corpus.samplers.ExampleSampler` describes.
     """
     network: Any = module.network
     mean_targets = targets[:, 0].view(torch.float32).clamp(min=_MEAN_TARGETS_MIN)

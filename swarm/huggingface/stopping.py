@@ -7,7 +7,7 @@ from typing import Any
 
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.chat.render import stop_texts
+from murmura.swarm.data.chat.render import stop_texts
 from murmura.swarm.huggingface.folder import end_tokens
 
 

@@ -16,6 +16,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, load_adapters, merged
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.folder import (
+    ABOUT,
     end_of_text,
     end_tokens,
     files_in,
@@ -29,7 +30,6 @@ from murmura.swarm.huggingface.language_model import (
     renderer_of,
 )
 from murmura.swarm.huggingface.network import CausalLm, build_whole
-from murmura.swarm.huggingface.saving import ABOUT
 from murmura.swarm.huggingface.stopping import answer_ends
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.huggingface.tokens import open_tokenizer
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class TokenTextModel:
-    """A model with its tokenizer, ready to use: the same methods as `swarm.state.text_model.TextModel`.
+    """A model with its tokenizer, ready to use: the same methods as `swarm.inference.text_model.TextModel`.
 
     Args:
       module: maps (N, T) tokens to (N, T, vocabulary) logits of the token that follows each.

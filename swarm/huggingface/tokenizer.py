@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.swarm.chat.plain import plain_template
+from murmura.swarm.data.chat.plain import plain_template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.allowlist import allowed_tokenizer_config
 from murmura.swarm.huggingface.config import read_config

@@ -9,7 +9,7 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
-from murmura.swarm.data.text import END_OF_FILE
+from murmura.swarm.data.sequences import END_OF_FILE
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.inference.model import LanguageModel, Session
 

@@ -8,8 +8,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final, Literal
 
-from murmura.swarm.chat.errors import UnsupportedError
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.chat.errors import UnsupportedError
+from murmura.swarm.data.examples.example import Message
 from murmura.swarm.inference.model import ContextError, LanguageModel, RequestError, SlidingSession
 from murmura.swarm.inference.sampling import Sampler, Sampling
 from murmura.swarm.inference.stop_sequences import StopSequences

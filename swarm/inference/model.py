@@ -8,7 +8,7 @@ from typing import Protocol, TypeAlias
 
 from torch import Tensor
 
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.examples.example import Message
 
 Processor: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 """Maps the tokens so far (1, T) and logits (1, vocabulary) to new logits, as in `transformers`."""

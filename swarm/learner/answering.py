@@ -13,7 +13,7 @@ from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.answers.asking import ask_together
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
-from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.huggingface.chat import format_of

@@ -13,8 +13,8 @@ from torch import Tensor
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers.questions import shuffled
-from murmura.swarm.corpus.opening import open_text
-from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.corpus.opening import open_text
+from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.hosting import spool
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask

@@ -22,13 +22,13 @@ from murmura.protocols.run import (
 )
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.model import LayeredModelSpec
-from murmura.swarm.chat.render import render_prompt
-from murmura.swarm.corpus.opening import RunText
-from murmura.swarm.corpus.split import Corpus
-from murmura.swarm.data.chats import question_in
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.chat.render import render_prompt
+from murmura.swarm.data.corpus.opening import RunText
+from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.examples.example import Message
+from murmura.swarm.data.legacy.chats import question_in
+from murmura.swarm.inference.text_model import TextModel
 from murmura.swarm.learner.sample import Sample, beginning, write_sample
-from murmura.swarm.state.text_model import TextModel
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -50,7 +50,7 @@ class Turns:
 
 
 class Writer(Protocol):
-    """A model that continues text: `swarm.state.text_model`, `swarm.huggingface.text_model`."""
+    """A model that continues text: `swarm.inference.text_model`, `swarm.huggingface.text_model`."""
 
     def written(self, prompt: str, *, length: int, seed: int | None = None) -> Iterator[str]: ...
 

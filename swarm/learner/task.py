@@ -34,10 +34,10 @@ from murmura.protocols.run import (
 )
 from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
 from murmura.protocols.run.quota import Quota
-from murmura.swarm.chat.render import UnsupportedError
-from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
-from murmura.swarm.corpus.samplers import Batching, ExampleSampler, WindowSampler
-from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.chat.render import UnsupportedError
+from murmura.swarm.data.corpus.opening import RunText, open_sampler, open_text
+from murmura.swarm.data.corpus.samplers import Batching, ExampleSampler, WindowSampler
+from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images

@@ -7,10 +7,11 @@ from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
-from murmura.swarm.corpus.opening import RunText, open_sampler, open_text
-from murmura.swarm.corpus.samplers import Batching
+from murmura.swarm.data.corpus.opening import RunText, open_sampler, open_text
+from murmura.swarm.data.corpus.samplers import Batching
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import Dataset, Sampler
+from murmura.swarm.data.legacy.sampler import Dataset
+from murmura.swarm.data.sequences import Sampler
 from murmura.swarm.huggingface.config import open_config
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)

@@ -13,8 +13,10 @@ from torch import Tensor
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
+from murmura.swarm.export.single_file import check_stages
+from murmura.swarm.export.stored_model import StoredModel
+from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.mode_info import Merge
 from murmura.swarm.pipeline.best import wire_name
 from murmura.swarm.pipeline.gathering import Gathering
@@ -24,8 +26,6 @@ from murmura.swarm.resources import Resources
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.best_files import BestPart
 from murmura.swarm.state.checkpoint import CheckpointRefusedError
-from murmura.swarm.state.export import check_stages
-from murmura.swarm.state.stored_model import StoredModel
 from murmura.swarm.state.transfer import Fetch, FetchError
 
 

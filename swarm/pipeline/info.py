@@ -32,7 +32,7 @@ def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.corpus.opening import open_text, token_count  # loads numpy
+    from murmura.swarm.data.corpus.opening import open_text, token_count  # loads numpy
     from murmura.swarm.pipeline.data import microbatches_over
 
     text = open_text(run, path=path)
@@ -152,6 +152,6 @@ INFO: Final = ModeInfo(
     history_files=("records.*", "vote.*"),
     checkpoint_parts=checkpoint_parts,
     check_start="murmura.swarm.pipeline.start:check_start",
-    check_export="murmura.swarm.state.export:check_stages",
+    check_export="murmura.swarm.export.single_file:check_stages",
     options=EXPORT_OPTIONS,
 )

@@ -25,8 +25,8 @@ from murmura.protocols.pipeline.view import Record, is_of_history
 from murmura.protocols.schema import encode
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.corpus.opening import open_text
-from murmura.swarm.corpus.samplers import ExampleSampler
+from murmura.swarm.data.corpus.opening import open_text
+from murmura.swarm.data.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.generation.client import GenerationClient
 from murmura.swarm.generation.samples import Samples, score_answers

@@ -206,10 +206,6 @@ class SpotChecker:
             return None
 
 
-SecondOpinion = SpotChecker
-"""Its name in an earlier release."""
-
-
 def _odd_ones(answers: Mapping[PeerID, Tensor | None], me: PeerID) -> list[PeerID] | None:
     """Return the peers that differ from this node's result, or else from the majority's. Return None if there is neither."""
     judges = (me,) if me in answers else tuple(answers)

@@ -28,13 +28,13 @@ from murmura.protocols.validation import Validation
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.pace import Pace
-from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.learner.share import DataShare, claim_of
 from murmura.swarm.learner.task import (
     Batches,

@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from murmura.swarm.corpus.own import record_validation
-from murmura.swarm.corpus.split import Corpus
+from murmura.swarm.data.corpus.own import record_validation
+from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.task import Task, TextTask
 from murmura.swarm.mode import RunContext

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar, assert_never
+from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, assert_never
 
 import trio
 from torch import Tensor
@@ -22,7 +22,6 @@ from murmura.protocols.core import (
     Tick,
 )
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming, WireTensor
@@ -35,10 +34,6 @@ EventT = TypeVar("EventT")
 EffectT = TypeVar("EffectT")
 MessageT = TypeVar("MessageT")
 CommonEffect: TypeAlias = Send | Blame | LookForContacts | Left
-
-HEADER_BYTES: Final = 64 * 1024
-SHORT: Final = Limits(header_bytes_max=HEADER_BYTES, body_bytes_max=0, tensors_max=0)
-"""Of a message without numbers."""
 
 
 @dataclass(slots=True, kw_only=True)

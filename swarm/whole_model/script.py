@@ -1,4 +1,4 @@
-"""What a mode does otherwise when somebody's own script trains the model, see `swarm.learner.script`."""
+"""What a mode does otherwise when somebody's own script trains the model, see `swarm.script.thread`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.learner.consistency import ConsistencyMonitor
-from murmura.swarm.learner.script import ScriptThread, VectorLearner
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.resources import Resources
-from murmura.swarm.whole_model.fingerprints import FingerprintExchange
+from murmura.swarm.script.consistency import ConsistencyMonitor
+from murmura.swarm.script.fingerprints import FingerprintExchange
+from murmura.swarm.script.thread import ScriptThread, VectorLearner
 from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode, announce_alone
 
 _LAST_COMPARISON_S: Final = 1.0

@@ -8,7 +8,7 @@ import trio
 
 from benchmarks.byzantine.malicious import ATTACKS, Attack, Conspiracy, noise, scaled
 from benchmarks.virtual.swarm import Machine, simulate
-from murmura.node.run.new_own import OwnData
+from murmura.node.create.own_data import OwnData
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec

@@ -13,7 +13,7 @@ from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, broken_bounds, m
 from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
 from murmura.node.run.file import read_run_file
-from murmura.swarm.corpus.order import sample_at
+from murmura.swarm.data.corpus.order import sample_at
 from tests.node.processes import REPOSITORY
 from tests.swarm.huggingface.families import write_family
 

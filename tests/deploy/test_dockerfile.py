@@ -14,7 +14,7 @@ import pytest
 
 from murmura.node.host.config import KEYS, env_name
 from tests.patience import PATIENCE_S
-from tests.test_rooms import ROOMS
+from tests.test_layering import ROOMS
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 DOCKERFILE: Final = ROOT / "deploy" / "Dockerfile"

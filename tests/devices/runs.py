@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.text import read_text
 from tests.node.processes import Daemon
 from tests.patience import PATIENCE_S
 

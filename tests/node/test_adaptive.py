@@ -24,7 +24,7 @@ from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
 from tests.node.test_collective import finished, play, until
 from tests.node.test_final_model import export, measured_loss, start
-from tests.swarm.corpus.runs import edited
+from tests.swarm.data.corpus.runs import edited
 
 pytestmark = pytest.mark.trio
 

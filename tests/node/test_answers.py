@@ -10,12 +10,12 @@ import torch
 from murmura.node.assembly.status import one_line
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.entry import run as cli
+from murmura.node.create.own_data import OwnData
 from murmura.node.run.last_run import keep_last_run
-from murmura.node.run.new_own import OwnData
 from murmura.swarm.answers import sampled
 from tests.node.nodes import invite_of
 from tests.node.test_collective import finished, play, train, until
-from tests.swarm.corpus.runs import edited, write_rows
+from tests.swarm.data.corpus.runs import edited, write_rows
 from tests.swarm.huggingface.folders import LETTER, make_folder, transformers
 
 pytestmark = pytest.mark.trio

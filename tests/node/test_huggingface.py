@@ -15,7 +15,7 @@ from murmura.swarm.pipeline.data import load_dataset
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from tests.node.nodes import World, invite_of
 from tests.node.test_collective import play, train, until
-from tests.swarm.corpus.runs import edited, faq, write_rows
+from tests.swarm.data.corpus.runs import edited, faq, write_rows
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 
 pytestmark = pytest.mark.trio

@@ -16,11 +16,11 @@ from murmura.node.assembly.http_server import open_server
 from murmura.node.assembly.status import build_status
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.cli.render import status_lines
+from murmura.node.create.own_data import OwnData
 from murmura.node.host.http_address import HttpAddress
-from murmura.node.run.new_own import OwnData
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
-from murmura.swarm.chat import derive
+from murmura.swarm.data.chat import derive
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from tests.fakes.directory import MemoryDirectory
 from tests.fakes.host import MemoryStream
@@ -29,7 +29,7 @@ from tests.node.nodes import invite_of, open_world
 from tests.node.test_collective import finished, play, train, until
 from tests.node.test_final_model import export
 from tests.patience import PATIENCE_S
-from tests.swarm.corpus.runs import edited, new, write_rows
+from tests.swarm.data.corpus.runs import edited, new, write_rows
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio

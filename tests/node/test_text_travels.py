@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from murmura.node.run.file import read_run_file
-from murmura.swarm.data.documents import read_documents
+from murmura.swarm.data.legacy.documents import read_documents
 from tests.node.nodes import World, invite_of
 from tests.node.test_collective import play, train, until
 

@@ -13,7 +13,7 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.host.identity import Identity
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.text import read_text
 from tests.node.processes import Daemon
 from tests.processes.links import Links, open_links
 from tests.processes.swarm import ProcessSwarm, process_swarm

@@ -5,10 +5,10 @@ import torch
 
 from murmura.node.amendments.keys import default_key, security_table
 from murmura.node.cli.commands.new import run_file_for
-from murmura.node.run.new_own import OwnData
+from murmura.node.create.own_data import OwnData
 from tests.node.processes import Daemon, daemons
 from tests.processes.test_amendments import FLAGS, amend, finished, weights
-from tests.swarm.corpus.runs import edited, write_rows
+from tests.swarm.data.corpus.runs import edited, write_rows
 
 pytestmark = pytest.mark.process
 

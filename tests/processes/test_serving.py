@@ -13,7 +13,7 @@ from tests.node.processes import daemons
 from tests.patience import PATIENCE_S
 from tests.processes.forked import ForkedDaemon
 from tests.processes.test_huggingface import trained
-from tests.swarm.corpus.runs import faq, write_rows
+from tests.swarm.data.corpus.runs import faq, write_rows
 from tests.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process

@@ -17,7 +17,7 @@ LIGHT = (
     "murmura.swarm.models.cut",
     "murmura.swarm.data.sequences",
     "murmura.swarm.hosting.schedule",
-    "murmura.swarm.data.text",
+    "murmura.swarm.data.legacy.text",
     "murmura.swarm.state.fetch",
     "murmura.swarm.state.manifest",
     "murmura.swarm.hosting.threads",

@@ -14,6 +14,7 @@ from murmura.node import exit_codes
 from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NodeError
+from murmura.node.export.options import NEWEST_IS_BEST, check_options
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.clock import unix_s
@@ -21,7 +22,6 @@ from murmura.node.host.paths import KEPT_RUN
 from murmura.node.modes import info_of
 from murmura.node.run import model_store
 from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
-from murmura.node.run.export_options import NEWEST_IS_BEST, check_options
 from murmura.node.run.file_places import with_model_folder
 from murmura.node.run.last_run import last_run_of
 from murmura.protocols.errors import RemoteProtocolError
@@ -363,8 +363,8 @@ def _export(
             "choose one with `murmura checkpoints export PATH --run-id ID`",
         )
     (spec,) = specs.values()
-    from murmura.node.run.best_export import export_best
-    from murmura.node.run.checkpoint_export import export_checkpoints  # loads torch
+    from murmura.node.export.best import export_best
+    from murmura.node.export.checkpoints import export_checkpoints  # loads torch
 
     runs = [run for run in runs if run.run_id in specs]
     if other := [r.folder for r in runs if r.spec and r.spec.phase_id != spec.phase_id]:

@@ -9,8 +9,8 @@ from typing import Any
 import click
 
 from murmura.node.cli.options import json_option, node_options, print_json, text_options
+from murmura.node.create.byte_model import toml
 from murmura.node.host.config import Effective, Setting, load
-from murmura.node.run.new import toml
 from murmura.protocols.shown import shown
 
 

@@ -19,7 +19,7 @@ from murmura.node.cli.options import (
     PeerIdType,
     dataset_options,
 )
-from murmura.node.run.new_own import OwnData
+from murmura.node.create.own_data import OwnData
 from murmura.protocols.ids import PeerID
 
 
@@ -301,7 +301,7 @@ def _is_current(run_file: Path) -> bool:
     """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
     from murmura.node.run.file import read_run_file
     from murmura.protocols.run import HuggingFaceSpec
-    from murmura.swarm.corpus.source import text_mismatch
+    from murmura.swarm.data.corpus.source import text_mismatch
     from murmura.swarm.data.errors import DataError
     from murmura.swarm.huggingface.folder import check_files
 
@@ -320,7 +320,7 @@ def data_on_disk(place: str, subset: str = "") -> str:
     """Return the location of the data, after fetching a Hugging Face Hub dataset. Raises ConfigError."""
     from murmura.node.errors import ConfigError
     from murmura.swarm.data.errors import DataError
-    from murmura.swarm.datasets.hub import locate
+    from murmura.swarm.data.examples.hub import locate
 
     try:
         return locate(place, subset=subset)
@@ -332,10 +332,10 @@ def run_file_for(place: str, *, name: str = "", model: str = "", **options: Any)
     """Return the run file for the data at a place, and report on standard error. Raises ConfigError.
 
     Args:
-      options: fields of `node.run.creating.Choices`.
+      options: fields of `node.create.run_file.Choices`.
     """
-    from murmura.node.run.creating import Choices, create_run_file
-    from murmura.node.run.new import name_of
+    from murmura.node.create.byte_model import name_of
+    from murmura.node.create.run_file import Choices, create_run_file
 
     if options.get("own"):  # members see the name, so it must not come from a path
         name = name or f"shared-{secrets.token_hex(3)}"

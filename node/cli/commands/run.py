@@ -152,8 +152,8 @@ def _own_copy(config: NodeConfig, text: str) -> str:
     from murmura.node.errors import ConfigError
     from murmura.node.run.file import written_data_key
     from murmura.swarm.data.errors import DataError
-    from murmura.swarm.datasets.card import SubsetError
-    from murmura.swarm.datasets.hub import locate
+    from murmura.swarm.data.examples.card import SubsetError
+    from murmura.swarm.data.examples.hub import locate
 
     try:
         return locate(text, subset=config.subset or written_data_key(config, "subset"))

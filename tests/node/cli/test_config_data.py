@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from murmura.node.cli.commands.config import command
 from murmura.protocols.run import DocumentsSpec, TextSpec
 from murmura.protocols.schema import decode
-from murmura.swarm.data.text import read_run_text, read_text
+from murmura.swarm.data.legacy.text import read_run_text, read_text
 
 
 @pytest.mark.parametrize(

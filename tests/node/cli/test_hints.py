@@ -14,7 +14,7 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.cli.entry import ALIASES, murmura, run
 from murmura.node.run.file import read_run_file
-from murmura.swarm.corpus.opening import open_text
+from murmura.swarm.data.corpus.opening import open_text
 
 ROOT = Path(__file__).parents[3]
 FLAG = re.compile(r"(?<![\w-])--[a-z][a-z0-9-]*")
@@ -39,8 +39,8 @@ SHOWN_BY = {
     "node/light/question.py": ["status", "top", "doctor"],
     "node/p2pd/process.py": ["run"],
     "node/run/bench.py": ["bench", "plan"],
-    "node/run/checkpoint_export.py": ["export", "checkpoints export"],
-    "node/run/export_options.py": ["export", "checkpoints export", "eval"],
+    "node/export/checkpoints.py": ["export", "checkpoints export"],
+    "node/export/options.py": ["export", "checkpoints export", "eval"],
     "node/run/file.py": ["run", "config check", "doctor"],
     "node/run/file_places.py": ["run"],
     "node/run/forecast.py": ["run", "config check", "doctor"],
@@ -156,7 +156,7 @@ def test_flags_in_help() -> None:
     ("path", "message", "name", "flag"),
     [
         ("swarm/data/tables.py", "name one with --column", "new", "--column"),
-        ("node/run/checkpoint_export.py", "--also DIR names the folder", "export", "--also"),
+        ("node/export/checkpoints.py", "--also DIR names the folder", "export", "--also"),
         ("node/unlisted.py", "try `murmura new {path} --column NAME`", "new", "--column"),
     ],
 )

@@ -18,7 +18,7 @@ from murmura.node.script.attach import Attachment, attach
 from murmura.node.script.join import Swarm
 from murmura.node.script.optimizer import Strategy, attached_run
 from murmura.protocols.run import RunSpec
-from murmura.swarm.learner.identity import attached_spec, trained_and_frozen
+from murmura.swarm.script.identity import attached_spec, trained_and_frozen
 from tests.node.script.scripts import play
 
 STEPS = 24

@@ -19,10 +19,10 @@ from murmura.protocols.fingerprint import PAGE_ENTRIES, Page, bounded, differenc
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import decode, encode
 from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.learner.consistency import ConsistencyMonitor
-from murmura.swarm.learner.unshared import UnsharedState
-from murmura.swarm.whole_model.fingerprints import FingerprintExchange
-from murmura.swarm.whole_model.peer import HEADER_BYTES
+from murmura.swarm.calls.endpoints import HEADER_BYTES
+from murmura.swarm.script.consistency import ConsistencyMonitor
+from murmura.swarm.script.fingerprints import FingerprintExchange
+from murmura.swarm.script.unshared import UnsharedState
 from tests.node.script.scripts import play
 from tests.node.script.test_attach import STEPS, TOGETHER, make_model, run_of, script, train
 

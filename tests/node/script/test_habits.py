@@ -14,7 +14,7 @@ from murmura.node.errors import NodeError
 from murmura.node.script.attach import attach
 from murmura.node.script.join import Swarm
 from murmura.node.script.progress import ProgressLine
-from murmura.swarm.learner.script import Company
+from murmura.swarm.script.thread import Company
 from tests.node.script.scripts import play
 from tests.node.script.test_attach import TOGETHER, make_model, run_of, train
 

@@ -19,7 +19,7 @@ from murmura.node.script.attach import attach
 from murmura.node.script.attachable import Trained, innermost, trained_by
 from murmura.node.script.join import Swarm
 from murmura.node.script.optimizer import attached_run
-from murmura.swarm.learner.identity import difference
+from murmura.swarm.script.identity import difference
 from tests.node.script.scripts import play
 
 STEPS = 12

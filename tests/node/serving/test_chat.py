@@ -13,17 +13,17 @@ from murmura.node.errors import ConfigError, NotRunningError
 from murmura.node.serving.conversation import Conversation
 from murmura.node.serving.source import Source
 from murmura.protocols.shown import shown_lines
-from murmura.swarm.datasets.example import Message
+from murmura.swarm.data.examples.example import Message
+from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.chat import turns_of
 from murmura.swarm.huggingface.language_model import renderer_of, template_renderer
 from murmura.swarm.inference.model import ContextError
 from murmura.swarm.inference.sampling import Sampling
-from murmura.swarm.learner.saving import describe, save_model
 from tests.node.serving.scripted import Scripted
-from tests.swarm.gguf_export.exports import tuned
+from tests.swarm.export.gguf.exports import tuned
+from tests.swarm.export.test_exports import load
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
-from tests.swarm.huggingface.test_exports import load
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from murmura.protocols.answers import Answers, Score
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.answers.stored import stored_answers
 from tests import virtual_time
-from tests.swarm.corpus.runs import faq, new, write_rows
+from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = pytest.mark.trio

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from murmura.swarm.data import parser_process, parsers
-from murmura.swarm.data.documents import read_documents
 from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.parser_process import Parser, _refuse
 from tests.swarm.data.samples import docx
 

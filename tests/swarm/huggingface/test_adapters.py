@@ -14,10 +14,10 @@ from murmura.node.history.model_card import write_credits
 from murmura.protocols.run import HuggingFaceSpec, OptimizerSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.huggingface.saving import save_folder
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.huggingface.saving import save_folder
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task

@@ -12,13 +12,13 @@ import torch.nn.functional as F
 
 from murmura.node.run.file import read_run_file
 from murmura.protocols.run import ChatsSpec, RunSpec
-from murmura.swarm.data.chats import ANSWER, ANSWER_END, conversation_in, marked_text
+from murmura.swarm.data.legacy.chats import ANSWER, ANSWER_END, conversation_in, marked_text
+from murmura.swarm.export.writing import save_model
 from murmura.swarm.huggingface.chat import template_of, turns_of
 from murmura.swarm.huggingface.text_model import open_folder
-from murmura.swarm.learner.saving import save_model
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.pipeline.data import load_dataset
-from tests.swarm.corpus.runs import legacy_run_file
+from tests.swarm.data.corpus.runs import legacy_run_file
 from tests.swarm.huggingface.folders import make_folder, transformers
 
 CHATML = (

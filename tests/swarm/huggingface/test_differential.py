@@ -5,17 +5,17 @@ import torch
 from torch.nn.utils.rnn import pad_sequence
 
 from murmura.node.errors import ConfigError
+from murmura.swarm.export.writing import describe, save_model
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.huggingface.loss import example_losses
 from murmura.swarm.huggingface.packing import PACKED_TYPES, can_pack
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.batch import tensors_of
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.saving import describe, save_model
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.pipeline.data import load_dataset
 from murmura.swarm.pipeline.hosted_stage import HostedStage
-from tests.swarm.corpus.runs import new, write_rows
+from tests.swarm.data.corpus.runs import new, write_rows
 from tests.swarm.huggingface.families import FAMILIES, write_family
 from tests.swarm.huggingface.folders import transformers
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.run import TextSpec
-from murmura.swarm.corpus.encoding import TokenEncoder
+from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.text import read_text
-from murmura.swarm.datasets.example import Passage
+from murmura.swarm.data.examples.example import Passage
+from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.huggingface import limits, tokenizer_process
 from murmura.swarm.huggingface.causal_lm import WHOLE
 from murmura.swarm.huggingface.opening import check_model, describe, stage_outline

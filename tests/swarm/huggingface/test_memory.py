@@ -11,12 +11,13 @@ import torch.nn.functional as F
 from safetensors.torch import load_file, save_file
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface import causal_lm, cutting, frozen, loss, recomputation, shards
+from murmura.swarm.export.huggingface import shards
+from murmura.swarm.export.huggingface.saving import save_folder
+from murmura.swarm.huggingface import causal_lm, cutting, frozen, loss, recomputation
 from murmura.swarm.huggingface.adapters import add_adapters, merged
 from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
 from murmura.swarm.huggingface.network import build
 from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.huggingface.saving import save_folder
 from murmura.swarm.models.cut import cut_of
 from murmura.swarm.models.footprint import frozen_bytes, trained_parameters, whole
 from tests.swarm.huggingface.families import FAMILIES, write_family

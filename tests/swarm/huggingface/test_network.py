@@ -13,10 +13,10 @@ import torch
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, TrainingSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.huggingface.saving import save_folder
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.network import build_whole
 from murmura.swarm.huggingface.opening import describe, open_tokens
-from murmura.swarm.huggingface.saving import save_folder
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import TextTask, open_task

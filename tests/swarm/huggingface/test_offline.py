@@ -16,8 +16,8 @@ from murmura.swarm.huggingface.chat import turns_of
 from murmura.swarm.huggingface.hub import download
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.text_model import open_folder
+from tests.swarm.export.test_saving import export
 from tests.swarm.huggingface.folders import make_folder
-from tests.swarm.huggingface.test_saving import export
 
 hub = pytest.importorskip("huggingface_hub")
 

@@ -4,7 +4,7 @@ import pytest
 
 from murmura.node.errors import ConfigError
 from murmura.node.run.file import check_data
-from tests.swarm.corpus.runs import faq, new, write_rows
+from tests.swarm.data.corpus.runs import faq, new, write_rows
 from tests.swarm.huggingface.families import write_family
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from murmura.protocols.run import DocumentsSpec, TextSpec
-from murmura.swarm.data.documents import read_documents
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.text import read_text
+from murmura.swarm.data.legacy.documents import read_documents
+from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.huggingface.tokens import open_tokenizer, run_tokens
 from tests.swarm.huggingface.folders import LETTER, VOCABULARY, make_folder, write_letters
 

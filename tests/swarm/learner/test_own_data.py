@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from murmura.node.cli.entry import run as cli
-from murmura.node.run.new_own import OwnData
+from murmura.node.create.own_data import OwnData
 from murmura.protocols.amendments.amendment import Phase
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
@@ -23,7 +23,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.personal import personalize
 from murmura.swarm.learner.task import open_task
-from tests.swarm.corpus.runs import faq, new, write_rows
+from tests.swarm.data.corpus.runs import faq, new, write_rows
 
 RUN = {"name": "own", "mode": "collective", "data": {"kind": "own"}}
 MODEL = {"layers": 1, "width": 8, "heads": 1, "context": 16}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from murmura.protocols.run import ByteTransformerSpec, run_from_plain
-from murmura.swarm.data.documents import read_documents
+from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.learner import sample
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.sample import Sample, beginning, write_sample

@@ -16,6 +16,7 @@ import trio
 from murmura.protocols.run import DeadlineSpec, RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.state import StateFetch
+from murmura.swarm.export.single_file import read_export
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.models.cut import Cut, layers_for_memory
@@ -24,7 +25,6 @@ from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.parts import parameter_specs
 from murmura.swarm.pipeline.sizing import placement_of
-from murmura.swarm.state.export import read_export
 from tests import virtual_time
 from tests.swarm.pipeline.small_swarm import open_swarm, small_run
 

@@ -23,7 +23,7 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
-from murmura.swarm.data.text import read_run_text
+from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, TextTask
 

@@ -11,7 +11,7 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import Dataset
+from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.pipeline.data import dataset_of
 
 STEPS: Final = 120

@@ -15,11 +15,12 @@ import torch
 from murmura.node.demo.comparison_process import tell
 from murmura.node.run.file import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.data.sequences import Dataset, TokenBatch
-from murmura.swarm.data.text import read_run_text
+from murmura.swarm.data.legacy.sampler import Dataset
+from murmura.swarm.data.legacy.text import read_run_text
+from murmura.swarm.data.sequences import TokenBatch
+from murmura.swarm.export.single_file import load_model, sample
 from murmura.swarm.pipeline.data import dataset_of
 from murmura.swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
-from murmura.swarm.state.export import load_model, sample
 
 _PROMPT: Final = b"def "
 _SAMPLE_BYTES: Final = 400

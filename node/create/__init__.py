@@ -1,0 +1,1 @@
+"""`murmura new`: writes a run file for a dataset and a model."""

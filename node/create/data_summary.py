@@ -1,0 +1,72 @@
+"""Describe to the user what a new run will train on."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from typing import Final
+
+from murmura.protocols.shown import counted, shown
+from murmura.swarm.data.corpus.survey import Survey
+
+_SPAN_CHARACTERS: Final = 600
+_SPANS: Final = 12
+
+
+def summary_of(found: Survey) -> Iterator[str]:
+    corpus = found.corpus
+    lengths = corpus.training["length"]
+    if corpus.is_bytes:
+        yield f"Training: {lengths.sum():,} bytes"
+    else:
+        yield f"Training: {counted(len(lengths), 'sequence')} with {lengths.sum():,} tokens; context length {found.context:,}"
+    yield f"Validation: {_validation(found)}"
+    if corpus.duplicates:
+        yield f"Duplicates: {counted(corpus.duplicates, 'sequence')} left out, so that none is in both training and validation data"
+    yield "Example, with the learned tokens in [[ ]]:"
+    for line in _example(found).split("\n"):
+        yield f"  | {shown(line.expandtabs(4))}"
+
+
+def _validation(found: Survey) -> str:
+    corpus = found.corpus
+    lengths = corpus.validation["length"]
+    if not len(lengths) and found.teach == "facts":
+        return "none, because a fact that is held out cannot be learned"
+    if not len(lengths):
+        return "none, so the run reports no validation loss and keeps no best model"
+    size = f"{lengths.sum():,} bytes" if corpus.is_bytes else counted(len(lengths), "sequence")
+    if corpus.given:
+        return f"{size} from the dataset's own split"
+    return (
+        f"{size}, sampled and never trained on (during the run `murmura eval --list` lists them;"
+        " `murmura new PATH --validation 0` trains on all)"
+    )
+
+
+def _example(found: Survey) -> str:
+    """Decode the first conversation, or else the first text, from the tokens that are trained."""
+    corpus = found.corpus
+    stored = corpus.read(corpus.training[corpus.training["is_text"].argmin()])
+    tokens: list[int] = []
+    spans: list[str] = []
+    length = 0
+    for learned, group in itertools.groupby(stored, key=lambda token: token >= 0):
+        if len(spans) == _SPANS:
+            return "".join(spans) + " ..."
+        tokens += (max(token, ~token) for token in group)
+        text = _decode(found, tokens)  # from the start, because spacing depends on earlier tokens
+        span, length = _shortened(text[length:]), len(text)
+        spans.append(f"[[{span}]]" if learned else span)
+    return "".join(spans).rstrip("\n")
+
+
+def _decode(found: Survey, tokens: list[int]) -> str:
+    if found.tokenizer is None:
+        return bytes(tokens).decode("utf-8", "ignore").replace("\0", "")
+    return str(found.tokenizer.backend_tokenizer.decode(tokens, skip_special_tokens=False))
+
+
+def _shortened(text: str) -> str:
+    half = _SPAN_CHARACTERS // 2
+    return text if len(text) <= _SPAN_CHARACTERS else f"{text[:half]} ... {text[-half:]}"

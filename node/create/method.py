@@ -1,0 +1,56 @@
+"""`murmura new --upload`: the outer method for a new run on slow links."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from murmura.node.create.byte_model import FLOPS_PER_CORE
+from murmura.node.modes import info_of
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import duration
+from murmura.swarm.mode_info import Machine
+from murmura.swarm.models import footprint
+from murmura.swarm.whole_model.forecast import trained_numbers
+
+_NODES: Final = 4
+
+
+def with_method(
+    text: str,
+    run: RunSpec,
+    upload_bytes_s: float,
+    *,
+    cores: int,
+    sample_tokens: float,
+    say: Callable[[str], None],
+) -> str:
+    """Return the text of the run's file with the method that suits the link."""
+    info = info_of(run.mode)
+    assert info.best_method is not None
+    assert info.scaling is not None
+    assert isinstance(run.model, footprint.Transformer)
+    parameters = footprint.parameters_of(run.model, footprint.whole(run.model))
+    flops = sample_tokens * (4 * parameters + 2 * trained_numbers(run))
+    machine = Machine(flops / (cores * FLOPS_PER_CORE), 0.0, upload_bytes_s)
+    best = info.best_method(run, _NODES, machine)
+    method, forecast = best.name, best.forecast
+    if round(forecast.speedup, 1) <= 1:
+        cause = "over so slow a link" if best.link_too_slow else "in so short a run"
+        say(
+            f"Method: {method}. Warning: averaging would take as long as it saves {cause},"
+            " so several machines finish no sooner than one"
+        )
+    else:
+        default = info.scaling(run, _NODES, machine).speedup
+        why = "lion would not help" if method == "diloco" else f"{default:.1f}x with diloco"
+        say(
+            f"Method: {method}; {_NODES} CPUs like this one would be {forecast.speedup:.1f}x as fast as"
+            f" one ({why}), and average about every {duration(max(1.0, forecast.round_seconds))}"
+            " (`murmura plan` measures it)"
+        )
+    if method == "diloco":
+        return text
+    line = f'method = "{method}"       # for {upload_bytes_s * 8 / 1e6:g} Mbit/s of upload'
+    return re.sub(r"(?m)^codec = .*\naggregate = .*$", line, text)

@@ -1,0 +1,1 @@
+"""Exports from a node's state directory, without a running node."""

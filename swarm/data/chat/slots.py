@@ -1,0 +1,120 @@
+"""A conversation as a list of slots: the texts that a format's separators go between."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from typing import Literal, NamedTuple, TypeAlias
+
+from murmura.protocols.run.chat import ChatFormat, ToolFormat, Trimmed
+from murmura.swarm.data.chat.adapt import END_THINK, THINK, merge_system, merges_system
+from murmura.swarm.data.chat.errors import UnsupportedError
+from murmura.swarm.data.examples.example import Message
+
+Purpose: TypeAlias = Literal["prompt", "transcript", "training"]
+"""`prompt` and `transcript` are the template's texts with and without a generation prompt.
+
+`training` is the transcript with its last answer written as the model must generate it.
+"""
+
+
+class Slot(NamedTuple):
+    kind: str
+    text: str = ""
+    learnable: int | None = None
+    """On an `assistant` slot, the message's index if it is complete and has its inference context."""
+
+
+def separator_key(before: Slot, after: Slot) -> str:
+    """Return the key in `ChatFormat.separators` of the text between two slots."""
+    return f"{before.kind}-{after.kind}"
+
+
+def lay_out(
+    chat: ChatFormat, messages: Sequence[Message], tools: Sequence[str], purpose: Purpose
+) -> list[Slot]:
+    """Return the slots of adapted messages. Raises UnsupportedError."""
+    style = chat.tools or ToolFormat()
+    merged = merges_system(chat, messages)
+    turns = dict(enumerate(merge_system(chat, messages), start=int(merged)))
+    last_question = max((index for index in turns if turns[index].role == "user"), default=-1)
+    tools_at = int(0 not in turns or turns[0].role == "system")
+    context_moves = merged and chat.system == "last_question"
+    if tools and style.position == "last_question":
+        tools_at, context_moves = max(tools_at, last_question), True
+
+    slots = [Slot("start")]
+    rewritten = False  # the current turn lacks something that it had at inference
+    for index, message in turns.items():
+        if index == tools_at:
+            slots += [Slot("tool", _json(tool, style.indent)) for tool in tools]
+        if message.role == "system":
+            kind = "tool_system" if tools and style.position == "start" else "system"
+            slots.append(Slot(kind, _trim(chat, "system", message.content)))
+        elif message.role == "user":
+            jointly = chat.trim_jointly and slots[-1].kind == "system"
+            text = message.content.rstrip() if jointly else _trim(chat, "user", message.content)
+            slots.append(Slot("user", text))
+            rewritten = context_moves and index < last_question
+        elif message.role == "tool":
+            slots += _result(chat, style, message)
+        else:
+            reasoning, answer = split_reasoning(chat, message)
+            kept = chat.reasoning == "kept" or (
+                chat.reasoning == "last_turn" and 0 <= last_question < index
+            )
+            shown = bool(reasoning) and kept
+            if index == len(messages) - 1:
+                forced = purpose == "training" and bool(reasoning or chat.prompt_suffix)
+                shown = shown or forced or (kept and chat.empty_reasoning)
+                rewritten = False
+            rewritten = rewritten or (bool(reasoning) and not shown)
+            slots.append(Slot("assistant", learnable=None if rewritten else index))
+            slots += _reply(chat, style, message, reasoning if shown else None, answer)
+    slots.append(Slot("assistant", chat.prompt_suffix) if purpose == "prompt" else Slot("end"))
+    return slots
+
+
+def split_reasoning(chat: ChatFormat, message: Message) -> tuple[str, str]:
+    """Return an assistant message's reasoning and answer, as the template would separate them."""
+    if chat.reasoning == "inline" or END_THINK not in message.content:
+        return message.reasoning, message.content
+    block, _, answer = message.content.partition(END_THINK)
+    before, _, reasoning = block.rpartition(THINK)
+    if before.strip() or message.reasoning or END_THINK in answer:
+        raise UnsupportedError("the chat template allows one think block, at an answer's start")
+    return reasoning.strip("\n"), answer if chat.reasoning == "dropped" else answer.lstrip("\n")
+
+
+def _reply(
+    chat: ChatFormat, style: ToolFormat, message: Message, reasoning: str | None, answer: str
+) -> Iterator[Slot]:
+    answer = _trim(chat, "answer", answer)
+    if reasoning is not None:
+        yield Slot("reasoning", _trim(chat, "reasoning", reasoning.strip("\n")))
+    if answer or not message.tool_calls:
+        yield Slot("answer", answer if reasoning is None else answer.lstrip("\n"))
+    for call in message.tool_calls:
+        texts = {"name": call.name, "arguments": _json(call.arguments), "call_id": call.id}
+        yield from (Slot(kind, texts[kind]) for kind in style.call)
+    yield Slot("stop", chat.stop)
+
+
+def _result(chat: ChatFormat, style: ToolFormat, message: Message) -> list[Slot]:
+    result = _trim(chat, "result", message.content)
+    if style.quote_results:
+        result = json.dumps(result, ensure_ascii=False)
+    texts = {"result": result, "result_id": message.tool_call_id}
+    return [Slot(kind, texts[kind]) for kind in style.result]
+
+
+def _trim(chat: ChatFormat, kind: Trimmed, text: str) -> str:
+    return text.strip() if kind in chat.trim else text
+
+
+def _json(text: str, indent: int = 0) -> str:
+    """Rewrite JSON as a template's `tojson` filter does."""
+    try:
+        return json.dumps(json.loads(text), ensure_ascii=False, indent=indent or None)
+    except (ValueError, RecursionError) as error:
+        raise UnsupportedError("a tool or a tool call is not valid JSON") from error

@@ -1,0 +1,92 @@
+"""Execute a model's Jinja template and compare a format with it. Only a run's founder does this."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any, Final
+
+from murmura.protocols.run.chat import ChatFormat
+from murmura.swarm.data.chat.adapt import adapt, merge_system
+from murmura.swarm.data.chat.errors import UnsupportedError
+from murmura.swarm.data.chat.render import join, sequences
+from murmura.swarm.data.chat.slots import lay_out
+from murmura.swarm.data.examples.example import Conversation, Message
+
+_DATE_CALL: Final = re.compile(r"""strftime_now\(\s*["']([^"']*)["']\s*\)""")
+
+
+class Template:
+    """A tokenizer's chat template with a fixed date, so that its output is repeatable."""
+
+    def __init__(self, tokenizer: Any, date: str = "") -> None:
+        self.tokenizer = tokenizer
+        self.date = date
+        """If empty, it becomes today's date on the first use of a template that writes one."""
+
+    def write(
+        self, messages: Sequence[Message], tools: Sequence[str] = (), *, prompt: bool = False
+    ) -> str:
+        """Return the template's text. Raises UnsupportedError, caused by the template's error."""
+        try:
+            definitions = [json.loads(tool) for tool in tools] or None
+            source = self.tokenizer.get_chat_template(tools=definitions)
+            text = self.tokenizer.apply_chat_template(
+                [library_message(message) for message in messages],
+                tools=definitions,
+                chat_template=_DATE_CALL.sub(self._date_literal, source),
+                add_generation_prompt=prompt,
+                tokenize=False,
+            )
+        except Exception as error:  # a template is a program and can raise anything
+            raise UnsupportedError("the chat template rejects the conversation") from error
+        return str(text)
+
+    def check(self, chat: ChatFormat, conversation: Conversation) -> None:
+        """Raise UnsupportedError unless the format gives the template's texts and prompts."""
+        messages, tools = adapt(chat, conversation.messages), conversation.tools
+        for text, spans in sequences(chat, messages, tools):
+            prefix = messages[: max(spans) + 1]
+            expected = self.write(merge_system(chat, prefix), tools)
+            # The training text may have a reasoning block that the template's transcript lacks.
+            if text != expected and _transcript(chat, prefix, tools) != expected:
+                raise UnsupportedError("the text differs from the chat template's")
+            for index, (start, _) in spans.items():
+                # The library cannot write a prompt for an answer that opens the conversation.
+                if index and text[:start] != self._prompt(chat, messages[:index], tools):
+                    raise UnsupportedError("a prompt differs from the chat template's")
+
+    def _prompt(self, chat: ChatFormat, messages: Sequence[Message], tools: Sequence[str]) -> str:
+        """Write a prompt, leaving the system message to the template wherever it keeps it."""
+        if not (chat.system == "last_question" and messages[-1].role == "user"):
+            messages = merge_system(chat, messages)
+        return self.write(messages, tools, prompt=True)
+
+    def _date_literal(self, call: re.Match[str]) -> str:
+        self.date = self.date or datetime.now().date().isoformat()
+        return json.dumps(datetime.fromisoformat(self.date).strftime(call[1]))
+
+
+def library_message(message: Message) -> dict[str, Any]:
+    """Return a message in the form that `apply_chat_template` takes."""
+    calls = [
+        {
+            "type": "function",
+            "id": call.id,
+            "function": {"name": call.name, "arguments": json.loads(call.arguments)},
+        }
+        for call in message.tool_calls
+    ]
+    optional = {
+        "reasoning_content": message.reasoning,
+        "tool_calls": calls,
+        "tool_call_id": message.tool_call_id,
+    }
+    present = {key: value for key, value in optional.items() if value}
+    return {"role": message.role, "content": message.content, **present}
+
+
+def _transcript(chat: ChatFormat, messages: Sequence[Message], tools: Sequence[str]) -> str:
+    return join(chat, lay_out(chat, messages, tools, "transcript"))[0]

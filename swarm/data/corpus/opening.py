@@ -1,0 +1,168 @@
+"""Open a run's text for training, whatever its data kind and model."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import tempfile
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import IO, Final, TypeAlias, cast
+
+from murmura.protocols.run import (
+    ChatsSpec,
+    DataSpec,
+    ExamplesSpec,
+    HuggingFaceSpec,
+    OwnDataSpec,
+    RunSpec,
+    TextSpec,
+)
+from murmura.swarm.data.chat.render import UnsupportedError
+from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
+from murmura.swarm.data.corpus.origins import Origins
+from murmura.swarm.data.corpus.own import open_own
+from murmura.swarm.data.corpus.samplers import Batching, sampler_of
+from murmura.swarm.data.corpus.source import run_records
+from murmura.swarm.data.corpus.split import Corpus, split_store
+from murmura.swarm.data.corpus.store import Store, StoreWriter
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.legacy.sampler import Dataset
+from murmura.swarm.data.legacy.text import read_run_text
+from murmura.swarm.data.sequences import Sampler
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.state.files import replacing
+
+RunText: TypeAlias = Corpus | bytes | memoryview
+"""A corpus for the kind `examples`; one stream of bytes or tokens for the other kinds."""
+_CACHE: Final = "tokens-examples-1"
+
+
+def open_text(
+    run: RunSpec,
+    *,
+    path: str = "",
+    kept_in: Path | None = None,
+    memory_max_bytes: int | None = None,
+    origins: Origins | None = None,
+) -> RunText:
+    """Read and verify the run's text. Raises DataError.
+
+    Args:
+      path: where the text is, if not where the run file says.
+      kept_in: this run's own directory, which caches the tokens for the next start.
+      origins: receives the files and lines of a corpus, which is then not read from the cache.
+    """
+    data, model = run.data, run.model
+    assert isinstance(data, TextSpec | OwnDataSpec)
+    if not isinstance(model, HuggingFaceSpec):
+        if isinstance(data, ExamplesSpec | OwnDataSpec):
+            return _open_corpus(run, ByteEncoder(), path, kept_in, origins)
+        return read_run_text(data, path=path, memory_max_bytes=memory_max_bytes).data
+    from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
+    from murmura.swarm.huggingface.targets import check_targets
+
+    if isinstance(data, ExamplesSpec | OwnDataSpec):
+        tokenizer = load_tokenizer(check_model(model))
+        check_targets(model)
+        return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in, origins)
+    return open_tokens(model, data, path=path, kept_in=kept_in)
+
+
+def open_sampler(text: RunText, data: DataSpec, batching: Batching) -> Sampler:
+    """Return the sampler that belongs to the data kind. Raises DataError."""
+    if isinstance(text, Corpus):
+        return sampler_of(text, batching)
+    assert isinstance(data, TextSpec)
+    evaluated = -(-batching.evaluation_samples // batching.sequences)
+    return Dataset(
+        text,
+        seed=batching.seed,
+        sequences=batching.sequences,
+        context=batching.context,
+        held_out=data.held_out,
+        answers_of=(batching.microbatches, evaluated) if isinstance(data, ChatsSpec) else None,
+    )
+
+
+def token_count(text: RunText) -> int:
+    return len(text.tokens if isinstance(text, Corpus) else text)
+
+
+def _open_corpus(
+    run: RunSpec, encoder: Encoder, path: str, kept_in: Path | None, origins: Origins | None
+) -> Corpus:
+    data, context = run.data, getattr(run.model, "context", 1)
+    if isinstance(data, OwnDataSpec):
+        data = replace(data, pattern=path or data.pattern)
+        return open_own(
+            data, encoder, context, kept_in, holds_out=not run.teaches_facts, origins=origins
+        )
+    assert isinstance(data, ExamplesSpec)
+    try:
+        store = _open_store(data, encoder, path, kept_in, _cache_name(run, data), origins)
+    except OSError as error:
+        raise DataError(f"cannot store the run's tokens: {error.strerror or error}") from error
+    corpus = split_store(
+        store,
+        start=encoder.start,
+        context=context,
+        held_out=data.held_out,
+        seed=run.seed,
+        stable=data.split,
+    )
+    if run.validates and not len(corpus.validation):
+        raise DataError(
+            "the run has no validation data: raise data.held_out, or set training.evaluate_every = 0"
+        )
+    return corpus
+
+
+def _cache_name(run: RunSpec, data: ExamplesSpec) -> str:
+    """An amendment can replace the data. Earlier releases wrote the plain name."""
+    if not run.security.owner_key:
+        return _CACHE
+    return (
+        f"{_CACHE}-{hashlib.sha256((data.sha256 + data.tokens_sha256).encode()).hexdigest()[:16]}"
+    )
+
+
+def _open_store(
+    data: ExamplesSpec,
+    encoder: Encoder,
+    path: str,
+    kept_in: Path | None,
+    name: str,
+    origins: Origins | None,
+) -> Store:
+    if kept_in is None or origins is not None:
+        with tempfile.TemporaryFile() as temporary:
+            _tokenize(data, encoder, path, temporary, origins)
+            return Store(temporary, encoder.typecode)
+    cache = kept_in / name
+    if not cache.exists():
+        with replacing(cache) as raw:
+            buffered = io.BufferedWriter(cast("io.RawIOBase", raw))
+            _tokenize(data, encoder, path, buffered)
+            buffered.detach()
+        for stale in set(kept_in.glob(f"{_CACHE}*")) - {cache}:
+            stale.unlink()
+    with cache.open("rb") as file:
+        return Store(file, encoder.typecode)
+
+
+def _tokenize(
+    data: ExamplesSpec, encoder: Encoder, path: str, file: IO[bytes], origins: Origins | None = None
+) -> None:
+    writer, skip = StoreWriter(file, origins), set(data.skip)
+    for index, record in enumerate(run_records(data, path)):
+        if index not in skip:
+            with suppress(UnsupportedError):  # `murmura new` has reported these
+                writer.add(record, encoder.encode(record.example))
+    if data.tokens_sha256 not in ("", writer.finish()):
+        raise DataError(
+            "this machine tokenizes the data differently from the one that created the run: install"
+            " the same versions of transformers and tokenizers, or remove data.tokens_sha256 if you"
+            " edited the model or the chat format"
+        )

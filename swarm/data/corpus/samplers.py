@@ -1,0 +1,155 @@
+"""Microbatches of a corpus as a pure function of the seed and the step: peers need no shared state."""
+
+from __future__ import annotations
+
+import struct
+from array import array
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import numpy as np
+
+from murmura.protocols.frames import TensorSpec
+from murmura.swarm.data.corpus.order import sample_at
+from murmura.swarm.data.corpus.split import Corpus, Sequences
+from murmura.swarm.data.corpus.store import key_of
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import IGNORED, PADDING, Sampler, TokenBatch
+
+_FILLER: Final = (~0, ~0)
+"""Completes the last validation batch. It has no targets."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Batching:
+    seed: int
+    """Of the training order. Validation batches do not depend on it."""
+    context: int
+    sequences: int
+    """Per microbatch."""
+    microbatches: int
+    """Per optimizer step."""
+    evaluation_samples: int
+
+    def step_positions(self, step: int) -> range:
+        size = self.sequences * self.microbatches
+        return range(step * size, (step + 1) * size)
+
+    def microbatch(self, index: int) -> slice:
+        return slice(index * self.sequences, (index + 1) * self.sequences)
+
+
+def sampler_of(corpus: Corpus, batching: Batching) -> Sampler:
+    """Raises DataError."""
+    return (WindowSampler if corpus.is_bytes else ExampleSampler)(corpus, batching)
+
+
+class ExampleSampler:
+    """One example per row, padded to the longest of its microbatch.
+
+    As in `transformers`, targets are not shifted and `IGNORED` marks those that are not learned.
+    The first position is never a target. It holds, as float32, the mean number of targets per row
+    in the whole step, so that every microbatch can compute its share of the step's mean loss.
+    """
+
+    def __init__(self, corpus: Corpus, batching: Batching) -> None:
+        self.mean_length = float(corpus.training["length"].mean())
+        self._corpus = corpus
+        self._batching = batching
+        self._latest: tuple[int, Sequence[Sequence[int]], float] = (-1, (), 0.0)
+        self._validation = corpus.validation[: batching.evaluation_samples]
+        rows = -(-batching.evaluation_samples // batching.sequences) * batching.sequences
+        self._validation_mean = sum(_targets(corpus.read(row)) for row in self._validation) / rows
+
+    def training_batch(self, step: int, index: int) -> TokenBatch:
+        cached_step, rows, mean = self._latest
+        if cached_step != step:
+            rows, mean = self._rows(self._batching.step_positions(step))
+            self._latest = step, rows, mean
+        return _collate(rows[self._batching.microbatch(index)], mean)
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        """Return the samples at these positions of the training order, as one whole step."""
+        return _collate(*self._rows(positions))
+
+    def _rows(self, positions: Sequence[int]) -> tuple[Sequence[Sequence[int]], float]:
+        training, seed = self._corpus.training, str(self._batching.seed)
+        rows = [self._corpus.read(training[sample_at(at, len(training), seed)]) for at in positions]
+        return rows, sum(map(_targets, rows)) / len(rows)
+
+    def held_out_batch(self, index: int) -> TokenBatch:
+        chosen = self._validation[self._batching.microbatch(index)]
+        filler = [_FILLER] * (self._batching.sequences - len(chosen))
+        return _collate([*map(self._corpus.read, chosen), *filler], self._validation_mean)
+
+
+def _targets(row: Sequence[int]) -> int:
+    return sum(token >= 0 for token in row[1:])
+
+
+def _collate(rows: Sequence[Sequence[int]], mean_targets: float) -> TokenBatch:
+    length = max(map(len, rows), default=0)
+    inputs, targets = array("i"), array("i")
+    for row in rows:
+        padding = length - len(row)
+        inputs.extend([max(token, ~token) for token in row] + [PADDING] * padding)
+        targets.frombytes(struct.pack("f", mean_targets))
+        targets.extend([IGNORED if token < 0 else token for token in row[1:]] + [IGNORED] * padding)
+    spec = TensorSpec("int32", (len(rows), length))
+    return TokenBatch(spec, bytearray(inputs), bytearray(targets))
+
+
+class WindowSampler:
+    """Windows of `context` bytes, with targets shifted by one, for training from scratch."""
+
+    def __init__(self, corpus: Corpus, batching: Batching) -> None:
+        self._batching = batching
+        self._training = _Ring(corpus.tokens, corpus.training, batching.context)
+        self._validation = _Ring(corpus.tokens, corpus.validation, batching.context)
+        if self._training.size <= batching.context:
+            raise DataError(
+                f"{self._training.size} bytes of training text are too few: there must be more than"
+                f" model.context ({batching.context})"
+            )
+
+    def training_batch(self, step: int, index: int) -> TokenBatch:
+        return self.batch_at(self._batching.step_positions(step)[self._batching.microbatch(index)])
+
+    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
+        """Return the samples at these positions of the training order."""
+        return self._training.batch(positions, str(self._batching.seed))
+
+    def held_out_batch(self, index: int) -> TokenBatch:
+        rows = self._batching.microbatch(index)
+        return self._validation.batch(range(rows.start, rows.stop), "validation")
+
+
+class _Ring:
+    """Passages joined end to end. Each pass cuts the ring into windows at a new offset."""
+
+    def __init__(self, text: memoryview, passages: Sequences, context: int) -> None:
+        self._text = text
+        self._context = context
+        self._ring_ends = np.cumsum(passages["length"])
+        self._text_ends = passages["start"] + passages["length"]
+        self.size = int(passages["length"].sum())
+
+    def batch(self, positions: Sequence[int], seed: str) -> TokenBatch:
+        inputs, targets = bytearray(), bytearray()
+        windows = max(1, self.size // self._context)
+        for position in positions:
+            offset = key_of(f"{seed}:{position // windows}".encode())
+            window = self._read(offset + sample_at(position, windows, seed) * self._context)
+            inputs += window[:-1]
+            targets += window[1:]
+        return TokenBatch(TensorSpec("uint8", (len(positions), self._context)), inputs, targets)
+
+    def _read(self, start: int) -> bytearray:
+        window = bytearray()
+        while missing := self._context + 1 - len(window):
+            at = (start + len(window)) % self.size
+            passage = self._ring_ends.searchsorted(at, side="right")
+            end = self._text_ends[passage]
+            window += self._text[end - (self._ring_ends[passage] - at) : end][:missing]
+        return window

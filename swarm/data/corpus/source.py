@@ -1,0 +1,89 @@
+"""Read a run's examples from the user's files or a peer's prepared copy, and verify their hash."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO, cast
+
+from murmura.protocols.run import DataSpec, ExamplesSpec, TextSpec
+from murmura.swarm.data.errors import DATA_SETTING, OWN_DATA_HINT, DataError
+from murmura.swarm.data.examples.example import Record
+from murmura.swarm.data.examples.prepared import line_of, read_prepared
+from murmura.swarm.data.examples.reading import read_records
+from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.legacy.text import read_run_text
+from murmura.swarm.state.files import replacing
+
+
+class ExamplesMismatchError(DataError):
+    """The files contain other examples than the run's."""
+
+
+def run_records(spec: ExamplesSpec, path: str = "") -> Iterator[Record]:
+    """Yield the examples at `path` or the run file's pattern. Raises DataError, at the end for a wrong hash."""
+    place = path or spec.pattern
+    if not place:
+        raise DataError(f"this run's data is not on this machine: point {DATA_SETTING} at it")
+    if _is_prepared(Path(place), spec):
+        with Path(place).open("rb") as file:
+            yield from read_prepared(file)
+        return
+    digest, report = hashlib.sha256(), Report()
+    for record in read_records(place, spec, report):
+        digest.update(line_of(record))
+        yield record
+    if digest.hexdigest() != spec.sha256:
+        found = "; ".join(line.strip() for line in report.lines())
+        raise ExamplesMismatchError(
+            f"the text at {place} is not what this run trains on: its hash is {digest.hexdigest()},"
+            f" expected {spec.sha256}; point {DATA_SETTING} at the run's text. {OWN_DATA_HINT}."
+            " The run's owner can replace its text with `murmura amend --data PATH`."
+            f" Found here: {found}"
+        )
+
+
+def write_prepared(
+    spec: TextSpec, into: BinaryIO, *, path: str = "", memory_max_bytes: int | None = None
+) -> None:
+    """Write a run's data of any text kind in the form that peers download. Raises DataError."""
+    if isinstance(spec, ExamplesSpec):
+        into.writelines(map(line_of, run_records(spec, path)))
+    else:
+        read_run_text(spec, path=path, memory_max_bytes=memory_max_bytes, into=into)
+
+
+def save_prepared(
+    spec: TextSpec, target: Path, *, path: str = "", memory_max_bytes: int | None = None
+) -> None:
+    """Like `write_prepared`, to a file that is replaced atomically. Raises DataError, OSError."""
+    with replacing(target) as raw:
+        file = io.BufferedWriter(cast("io.RawIOBase", raw))
+        try:
+            write_prepared(spec, file, path=path, memory_max_bytes=memory_max_bytes)
+        finally:
+            file.detach()
+
+
+def text_mismatch(spec: DataSpec, path: str = "") -> str:
+    """Return why the files are not the run's text. Empty if they are, and for other kinds of data."""
+    try:
+        if isinstance(spec, TextSpec):
+            with Path(os.devnull).open("wb") as nowhere:
+                write_prepared(spec, nowhere, path=path)
+    except DataError as error:
+        return str(error)
+    return ""
+
+
+def _is_prepared(path: Path, spec: ExamplesSpec) -> bool:
+    try:
+        if not path.is_file() or path.stat().st_size > spec.bytes_max:
+            return False
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest() == spec.sha256
+    except OSError:  # the reader reports it
+        return False

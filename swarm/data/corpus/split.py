@@ -1,0 +1,149 @@
+"""Cut stored examples into sequences, and divide these into training and validation data."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, TypeAlias
+
+import numpy as np
+from numpy.typing import NDArray
+
+from murmura.protocols.run.data import SplitSpec
+from murmura.swarm.data.corpus.order import permutation
+from murmura.swarm.data.corpus.store import Entry, Store, key_of
+from murmura.swarm.data.errors import DataError
+
+Sequences: TypeAlias = NDArray[np.void]
+"""A structured array with the fields of `Entry`."""
+_DTYPE: Final = np.dtype(list(zip(Entry._fields, ("i8", "i8", "i8", "?", "?"), strict=True)))
+_PASSAGE_BYTES: Final = 2048
+_PASSAGES_MIN: Final = 200
+_VALIDATION_MIN: Final = 8
+_VALIDATION_MAX: Final = 1000
+"""Sequences to aim for, within a tenth of the data."""
+_SEEDS_MAX: Final = 4096
+_HASHES_MAX: Final = 20_000_000
+"""Bounds on the search for a split's seed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Corpus:
+    tokens: memoryview
+    start: tuple[int, ...]
+    """Precedes every sequence of plain text."""
+    training: Sequences
+    """In the dataset's order."""
+    validation: Sequences
+    """In a seeded order, so that any prefix is a fair sample."""
+    given: bool
+    """The validation data is the dataset's own split."""
+    duplicates: int
+    """Sequences that are left out because they would be in both splits."""
+    report: tuple[str, ...] = ()
+    """For a member's own data: the files and rows that were used and skipped."""
+
+    @property
+    def is_bytes(self) -> bool:
+        return self.tokens.itemsize == 1
+
+    def pass_samples(self, context: int) -> int:
+        """Count the samples in one pass over the training data."""
+        return (
+            int(self.training["length"].sum()) // context if self.is_bytes else len(self.training)
+        )
+
+    def read(self, sequence: np.void) -> list[int]:
+        """Return a sequence's tokens, with `~t` for those that are not learned."""
+        start = [~token for token in self.start] if sequence["is_text"] else []
+        return [*start, *self.tokens[sequence["start"] : sequence["start"] + sequence["length"]]]
+
+
+def learns_within(tokens: Sequence[int], context: int) -> bool:
+    """Tell whether a conversation still has a target after truncation."""
+    return any(token >= 0 for token in tokens[1:context])
+
+
+def split_store(
+    store: Store,
+    *,
+    start: tuple[int, ...],
+    context: int,
+    held_out: float,
+    seed: int,
+    stable: SplitSpec | None = None,
+) -> Corpus:
+    """Use the given validation split, or else sample the share `held_out`. Raises DataError."""
+    sequences = np.fromiter(_sequences(store, len(start), context, stable), dtype=_DTYPE)
+    training, validation = sequences[~sequences["validation"]], sequences[sequences["validation"]]
+    if not len(training):
+        raise DataError(f"no training example has anything to learn in its first {context} tokens")
+    validation = validation[~np.isin(validation["key"], training["key"])]
+    given = bool(len(validation))
+    if not given:
+        keys, first, copies = np.unique(training["key"], return_index=True, return_counts=True)
+        if stable is None:
+            order = permutation(len(keys), f"{seed}:split")
+            # The rarest come first, because all copies of a validation sequence are lost to training.
+            chosen = order[np.argsort(copies[order], kind="stable")][: _wanted(len(keys), held_out)]
+        else:
+            chosen = _held_out(keys, held_out, stable.seed)
+        validation = training[first[chosen]]
+        training = training[~np.isin(training["key"], validation["key"])]
+    validation = validation[permutation(len(validation), f"{seed}:validation")]
+    duplicates = len(sequences) - len(training) - len(validation)
+    return Corpus(store.tokens, start, training, validation, given, duplicates)
+
+
+def validation_share(sequences: int, usual: float = 0.05) -> float:
+    share = min(usual, float(f"{_VALIDATION_MAX / sequences:.1g}"))
+    return max(share, min(0.1, round(_VALIDATION_MIN / sequences, 2)))
+
+
+def choose_split(
+    store: Store, *, start: tuple[int, ...], context: int, held_out: float
+) -> SplitSpec:
+    """Find a seed that holds out the wanted share, even of a small dataset, and loses few duplicates."""
+    split = SplitSpec(passage_bytes=_passage_bytes(store) if store.tokens.itemsize == 1 else 0)
+    sequences = np.fromiter(_sequences(store, len(start), context, split), dtype=_DTYPE)
+    keys, copies = np.unique(sequences["key"][~sequences["validation"]], return_counts=True)
+    wanted, scores = _wanted(len(keys), held_out), []
+    for seed in range(min(_SEEDS_MAX, 1 + _HASHES_MAX // max(1, len(keys)))):
+        chosen = _held_out(keys, held_out, seed)
+        scores.append((abs(len(chosen) - wanted), int(copies[chosen].sum()) - len(chosen)))
+        if scores[-1] == (0, 0):
+            break
+    return replace(split, seed=scores.index(min(scores)))
+
+
+def _wanted(distinct: int, held_out: float) -> int:
+    return min(distinct - 1, max(1, round(held_out * distinct))) if held_out else 0
+
+
+def _held_out(keys: NDArray[np.int64], share: float, seed: int) -> NDArray[np.intp]:
+    """Select among distinct keys by multiply-shift hashing. One is always left for training."""
+    hashes = (keys * (key_of(f"{seed}:split".encode()) | 1)).view(np.uint64)
+    return np.flatnonzero(hashes < np.uint64(share * 2**64))[: len(keys) - 1]
+
+
+def _passage_bytes(store: Store) -> int:
+    return min(_PASSAGE_BYTES, len(store.tokens) // _PASSAGES_MIN)
+
+
+def _sequences(
+    store: Store, start_tokens: int, context: int, stable: SplitSpec | None
+) -> Iterator[Entry]:
+    """Truncate conversations to the context, and cut documents into equal pieces that fit it."""
+    tokens, piece_max = store.tokens, max(1, context - start_tokens)
+    if tokens.itemsize == 1:  # byte models draw their windows from longer passages
+        piece_max = max(context, stable.passage_bytes if stable else _passage_bytes(store))
+    for entry in store.entries():
+        if not entry.is_text:
+            if learns_within(tokens[entry.start : entry.start + entry.length], context):
+                yield entry._replace(length=min(entry.length, context))
+        elif entry.length and start_tokens + entry.length > 1:
+            pieces = -(-entry.length // piece_max)
+            cuts = (entry.start + entry.length * piece // pieces for piece in range(pieces + 1))
+            for start, end in itertools.pairwise(cuts):
+                yield entry._replace(start=start, length=end - start, key=key_of(tokens[start:end]))

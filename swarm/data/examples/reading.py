@@ -1,0 +1,167 @@
+"""Stream the examples of a file, directory or glob, accounting for every file and row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+from murmura.protocols.run.data import ColumnsSpec, ExamplesSpec, LocalFiles
+from murmura.protocols.shown import shown
+from murmura.swarm.data.errors import DATA_SETTING, DataError, UnreadableError
+from murmura.swarm.data.examples.card import CARD
+from murmura.swarm.data.examples.conversion import Conversion
+from murmura.swarm.data.examples.example import Passage, Record
+from murmura.swarm.data.examples.files import read_file
+from murmura.swarm.data.examples.layout import Layouts
+from murmura.swarm.data.examples.prepared import line_of, parse_line
+from murmura.swarm.data.examples.report import Report, listed
+from murmura.swarm.data.examples.row import Row, RowError
+from murmura.swarm.data.examples.selection import select
+from murmura.swarm.data.examples.splits import Split, split_named
+from murmura.swarm.data.parser_process import Parser
+from murmura.swarm.data.places import files_of, ordered, taken_literally
+from murmura.swarm.data.tables import ROWS_WITHOUT
+
+_PURPOSES: Final = {
+    "train": "training",
+    "validation": "validation",
+    "test": "validation (the test split, as there is no validation split)",
+}
+
+
+def read_records(place: str, spec: ExamplesSpec | LocalFiles, report: Report) -> Iterator[Record]:
+    """Yield the records in an order that is the same on every machine. Raises DataError."""
+    if not place.strip():
+        raise DataError("empty pattern: pass a file, directory or glob")
+    paths = dict(ordered(files_of(taken_literally(place))))
+    if not paths:
+        raise DataError(
+            f"no text was found at {shown(place)}; check the path, or {DATA_SETTING} for an existing run"
+        )
+    files = _files_to_read(place, paths, spec.subset, report)
+    has_training = False
+    with Parser() as parser:
+        reader = _Reader(parser, spec, report)
+        for name, split in files.items():
+            required = split is not None or len(files) == 1
+            for record in reader.records(name, paths[name], split or "train", required=required):
+                has_training |= not record.validation
+                yield record
+    if not has_training:
+        causes = ". ".join(report.omissions()) or "all rows are in validation or test splits"
+        raise DataError(f"no training examples were found at {shown(place)}: {causes}")
+
+
+def _files_to_read(
+    place: str, paths: dict[str, Path], subset: str, report: Report
+) -> dict[str, Split | None]:
+    selection = select(list(paths), paths.get(CARD) if len(paths) > 1 else None, subset)
+    for name in selection.metadata:
+        report.skip_file(name, "is metadata")
+    for name in selection.unassigned:
+        report.skip_file(name, "is outside the dataset's splits", paths[name].stat().st_size)
+    splits = set(selection.files.values())
+    if splits <= {"validation", "test"}:
+        if not Path(place).expanduser().is_dir():  # the user named these files
+            return dict.fromkeys(selection.files, "train")
+        raise DataError(
+            f"{shown(place)} has no training split, only {listed(list(selection.files))}:"
+            " name a file to train on it"
+        )
+    files = {}
+    for name, split in selection.files.items():
+        if split == "test" and "validation" in splits:
+            report.skip_file(name, "is in the test split")
+        else:
+            files[name] = split
+    return files
+
+
+class _Reader:
+    def __init__(self, parser: Parser, spec: ExamplesSpec | LocalFiles, report: Report) -> None:
+        self._parser = parser
+        self._encoding = spec.encoding
+        self._layouts = Layouts(spec.column, spec.columns or ColumnsSpec())
+        self._report = report
+
+    def records(self, name: str, path: Path, split: Split, *, required: bool) -> Iterator[Record]:
+        """Yield a file's records. An unreadable file is skipped, unless required or partly read."""
+        size = path.stat().st_size
+        try:
+            with closing(read_file(path, self._parser, self._layouts, self._encoding)) as content:
+                unknown, first = self._find_start(content)
+                if first is None:
+                    self._report.skip_file(name, "has no text")
+                    return
+                required = True
+                self._report.use_file(name, _PURPOSES[split], size)
+                yield from self._converted(name, chain(unknown, [first], content), split != "train")
+        except UnreadableError as error:
+            if required:
+                raise DataError(shown(f"{name} {error}")) from error
+            self._report.skip_file(name, str(error), size)
+
+    def _find_start(
+        self, content: Iterator[Row | Passage]
+    ) -> tuple[list[Row], Row | Passage | None]:
+        """Return placeholders for the leading rows without a layout, and the item after them."""
+        unknown: list[Row] = []
+        columns: list[str] = []
+        for item in content:
+            if isinstance(item, Passage) or self._layouts.of_row(item.cells):
+                return unknown, item
+            columns = columns or list(item.cells)
+            unknown.append(Row({}, item.position))
+            if len(unknown) >= ROWS_WITHOUT:
+                break
+        if unknown:
+            raise self._layouts.mismatch(columns)
+        return [], None
+
+    def _converted(
+        self, name: str, content: Iterable[Row | Passage], validation: bool
+    ) -> Iterator[Record]:
+        line, section, held_out = 1, "", False
+        for item in content:
+            if isinstance(item, Passage):
+                records = [Record(item, validation, f"{name}, line {line}")]
+                line += item.text.count("\n")
+            else:
+                if item.section != section:
+                    section = item.section
+                    if held_out := split_named(section) in ("validation", "test"):
+                        self._report.use_file(f"{section!r} in {name}", "validation", 0)
+                records = self._row_records(
+                    item, validation or held_out, f"{name}, {item.position}"
+                )
+            for record in records:
+                self._report.count_row()
+                yield record
+
+    def _row_records(self, row: Row, validation: bool, source: str) -> list[Record]:
+        layout = self._layouts.of_row(row.cells)
+        if layout is None:
+            return self._skipped("missing or unrecognized columns", source)
+        conversion = Conversion(row.cells, layout)
+        try:
+            # The round trip ensures that peers accept every record.
+            lines = [line_of(Record(example, validation)) for example in conversion.examples()]
+            records = [parse_line(line, source) for line in lines]
+        except RowError as error:
+            return self._skipped(str(error), source)
+        except UnicodeEncodeError:
+            return self._skipped("invalid Unicode", source)
+        except (ValueError, RecursionError) as error:
+            return self._skipped(f"invalid example ({error})", source)
+        self._report.use_columns(row.cells, conversion.uses)
+        for note in dict.fromkeys(conversion.notes):
+            self._report.note(note, source)
+        return records
+
+    def _skipped(self, reason: str, source: str) -> list[Record]:
+        self._report.count_row()
+        self._report.skip(reason, source)
+        return []

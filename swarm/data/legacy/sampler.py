@@ -1,0 +1,110 @@
+"""Samples windows from one stream of tokens. Does not import torch.
+
+Each window starts at a hash of (seed, purpose, step, microbatch, sequence), so the sampler has no
+state and a late joiner needs no history.
+
+In conversations, a token x outside an answer is stored as -1 - x and is not learned. All learned
+tokens of a step have the same weight, so each sequence carries the step's mean count of them: as a
+negative float32 in place of its first target.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+from murmura.protocols.frames import TensorSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import TokenBatch
+
+_COUNTER: Final = struct.Struct("<QQQ")
+_NEGATIVE: Final = struct.Struct("<f")
+
+
+class Dataset:
+    """The run's text, split into a training part and a held-out part at its end that is never trained on."""
+
+    def __init__(
+        self,
+        text: bytes | memoryview,
+        *,
+        seed: int,
+        sequences: int,
+        context: int,
+        held_out: float,
+        answers_of: tuple[int, int] | None = None,
+    ) -> None:
+        """
+        Args:
+          text: bytes, or a view of int32 tokens.
+          sequences: in a batch.
+          context: tokens in a sequence.
+          held_out: share of the text, at its end.
+          answers_of: the text is conversations; so many batches are a step, and so many an evaluation.
+        """
+        self._text = text
+        self._dtype = "int32" if isinstance(text, memoryview) else "uint8"
+        self._seed = seed.to_bytes(8, "little")
+        self._sequences = sequences
+        self._context = context
+        self._answers_of = answers_of
+        self._counted: tuple[tuple[bytes, int], float] | None = None
+        """Answer tokens of a sequence on average, for the last step that was asked for."""
+        held_out_tokens = int(len(text) * held_out)
+        self.training_range = range(len(text) - held_out_tokens)
+        self.held_out_range = range(len(text) - held_out_tokens, len(text))
+        if min(held_out_tokens, len(self.training_range)) <= self._context:
+            unit = "bytes" if self._dtype == "uint8" else "tokens"
+            raise DataError(
+                f"{len(text)} {unit} of text are too few: the validation split ({held_out_tokens} {unit}) and the training split "
+                f"must each be longer than model.context ({self._context})"
+            )
+
+    def training_batch(self, step: int, index: int) -> TokenBatch:
+        """Return microbatch `index` of optimizer step `step`, both counted from 0."""
+        return self._batch(b"training", self.training_range, step, index)
+
+    def held_out_batch(self, index: int) -> TokenBatch:
+        """Return held-out microbatch `index`: the same ones at every step, so that losses can be compared."""
+        return self._batch(b"held-out", self.held_out_range, 0, index)
+
+    def _batch(self, purpose: bytes, part: range, step: int, index: int) -> TokenBatch:
+        context = self._context
+        inputs, targets = bytearray(), bytearray()
+        for start in self._starts(purpose, part, step, index):
+            inputs += self._text[start : start + context]
+            targets += self._text[start + 1 : start + context + 1]
+        if self._answers_of is not None:
+            answers = _NEGATIVE.pack(-self._answers(purpose, part, step))
+            for row in range(0, len(targets), context * _NEGATIVE.size):
+                targets[row : row + _NEGATIVE.size] = answers
+        return TokenBatch(TensorSpec(self._dtype, (self._sequences, context)), inputs, targets)
+
+    def _starts(self, purpose: bytes, part: range, step: int, index: int) -> Iterator[int]:
+        """Yield where the sequences of a batch begin."""
+        for sequence in range(self._sequences):
+            yield (
+                part.start
+                + self._hash(purpose, step, index, sequence) % (len(part) - self._context)
+            )
+
+    def _answers(self, purpose: bytes, part: range, step: int) -> float:
+        """Return how many tokens are learned in a sequence of this step, on average."""
+        if self._counted is None or self._counted[0] != (purpose, step):
+            assert self._answers_of is not None
+            batches = self._answers_of[part is self.held_out_range]
+            learned = sum(
+                token >= 0
+                for index in range(batches)
+                for start in self._starts(purpose, part, step, index)
+                for token in self._text[start + 2 : start + self._context + 1]
+            )
+            self._counted = (purpose, step), learned / (batches * self._sequences)
+        return self._counted[1]
+
+    def _hash(self, purpose: bytes, step: int, index: int, sequence: int) -> int:
+        counter = _COUNTER.pack(step, index, sequence)
+        digest = hashlib.blake2b(counter, digest_size=8, key=self._seed, person=purpose).digest()
+        return int.from_bytes(digest, "little")

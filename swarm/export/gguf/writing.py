@@ -1,0 +1,134 @@
+"""Write a GGUF file one tensor at a time. Adapters are merged on the way."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+import torch
+from torch import Tensor
+
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.gguf.architecture import Architecture
+from murmura.swarm.export.gguf.vocabulary import add_special_tokens, add_vocabulary
+from murmura.swarm.export.huggingface.precision import converted
+from murmura.swarm.export.huggingface.saving import default_dtype, trained_format
+from murmura.swarm.export.huggingface.trained import TrainedModel
+from murmura.swarm.huggingface.chat import format_of
+from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.huggingface.folder import end_tokens, folder_of
+from murmura.swarm.huggingface.hub import name_of
+from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.huggingface.stopping import answer_ends
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.huggingface.tokens import open_tokenizer
+from murmura.swarm.state.files import replacing
+
+_TENSOR_TYPES: Final = {"float32": "F32", "float16": "F16", "bfloat16": "BF16"}
+_FILE_TYPES: Final = {"float32": "ALL_F32", "float16": "MOSTLY_F16", "bfloat16": "MOSTLY_BF16"}
+
+
+def check_gguf(path: Path, run: RunSpec) -> None:
+    """Raise DataError if `save_gguf` would refuse the model, which is known without its weights."""
+    _header(Path(_model_of(run, path).folder), run)
+
+
+def save_gguf(
+    path: Path,
+    run: RunSpec,
+    parameters: Mapping[str, Tensor],
+    *,
+    step: int,
+    dtype: str = "",
+    original: bool = False,
+) -> int:
+    """Write the file atomically, and return its size in bytes. Raises DataError, OSError.
+
+    Args:
+      parameters: all that the run trains. May be lazy.
+      original: see `TrainedModel`.
+    """
+    model = _model_of(run, path)
+    writer, architecture = _header(Path(model.folder), run)
+    writer.add_uint64("murmura.step", step)
+    with offline():
+        trained = TrainedModel(model, parameters, original=original)
+    with replacing(path) as file, closing(writer):
+        _write(
+            Path(file.name), writer, architecture, trained, dtype or default_dtype(model, run.data)
+        )
+    return path.stat().st_size
+
+
+def _model_of(run: RunSpec, path: Path) -> HuggingFaceSpec:
+    if not isinstance(run.model, HuggingFaceSpec):
+        raise DataError(
+            "llama.cpp cannot run Murmura's built-in models, so they have no GGUF form: use"
+            " `murmura export model.safetensors`"
+        )
+    if path.is_dir():
+        raise DataError(f"{path} is a directory: name a new file")
+    if path.exists() and folder_of(path).resolve() == Path(run.model.folder).resolve():
+        raise DataError(f"{path} may be this run's base model: name a new file")
+    return run.model
+
+
+@offline()
+def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
+    """Return a `GGUFWriter` with the metadata."""
+    import gguf
+
+    config, tokenizer, chat = open_config(source), load_tokenizer(source), format_of(run.data)
+    architecture = Architecture(config)
+    writer = gguf.GGUFWriter(None, architecture.name)
+    writer.add_type(gguf.GGUFType.MODEL)
+    writer.add_name(run.name)
+    writer.add_string("murmura.run_id", str(run.run_id))
+    if base := name_of(source):
+        writer.add_base_model_count(1)
+        writer.add_base_model_name(0, base)
+    architecture.add_to(writer)
+    # As in training: the older kinds of data use tokenizer.json without the library's changes.
+    is_current = isinstance(run.data, ExamplesSpec | OwnDataSpec)
+    backend = tokenizer.backend_tokenizer if is_current else open_tokenizer(source)
+    add_vocabulary(writer, backend, config.vocab_size)
+    stops = (*answer_ends(tokenizer, chat), *end_tokens(source))
+    add_special_tokens(writer, tokenizer, [token for token in stops if token < config.vocab_size])
+    template = trained_format(source, chat, run.data)[1] or tokenizer.chat_template
+    if isinstance(template, dict):
+        template = [{"name": name, "template": text} for name, text in template.items()]
+    if template:
+        writer.add_chat_template(template)
+    return writer, architecture
+
+
+def _write(
+    path: Path, writer: Any, architecture: Architecture, trained: TrainedModel, dtype: str
+) -> None:
+    import gguf
+
+    def dtype_of(tensor: Tensor) -> str:
+        return dtype if tensor.dim() > 1 else "float32"  # llama.cpp's norms and biases need it
+
+    def append(tensor: Tensor) -> None:
+        stored = converted(tensor, dtype_of(tensor)).cpu().contiguous()
+        writer.write_tensor_data(stored.view(torch.uint8).numpy())
+
+    extra = architecture.extra_tensors()
+    forms = extra | {architecture.tensor_name(name): form for name, form in trained.forms.items()}
+    for name, form in forms.items():
+        size = form.numel() * getattr(torch, dtype_of(form)).itemsize
+        kind = gguf.GGMLQuantizationType[_TENSOR_TYPES[dtype_of(form)]]
+        writer.add_tensor_info(name, tuple(form.shape), None, size, raw_dtype=kind)
+    writer.add_file_type(gguf.LlamaFileType[_FILE_TYPES[dtype]])
+    writer.add_quantization_version(gguf.GGML_QUANT_VERSION)
+    writer.write_header_to_file(path)
+    writer.write_kv_data_to_file()
+    writer.write_ti_data_to_file()
+    for tensor in extra.values():
+        append(tensor)
+    for name in trained.forms:
+        append(architecture.arranged(name, trained[name]))

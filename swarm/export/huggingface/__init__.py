@@ -1,0 +1,1 @@
+"""Exports to a directory that `from_pretrained` reads."""

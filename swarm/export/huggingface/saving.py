@@ -1,0 +1,184 @@
+"""A trained model as the folder that `from_pretrained` reads."""
+
+from __future__ import annotations
+
+import json
+import logging
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from torch import Tensor
+
+from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, TurnsSpec
+from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.schema import encode
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.huggingface.config import export_config
+from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
+from murmura.swarm.export.huggingface.shards import STAGING, write_shards
+from murmura.swarm.export.huggingface.trained import TrainedModel
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, save_adapters
+from murmura.swarm.huggingface.allowlist import (
+    allowed_generation_config,
+    allowed_tokenizer_config,
+    selects_hub_kernel,
+)
+from murmura.swarm.huggingface.chat import TEMPLATE, has_template, template_of
+from murmura.swarm.huggingface.folder import (
+    ABOUT,
+    CONFIG,
+    GENERATION_CONFIG,
+    TOKENIZER_EXTRAS,
+    end_tokens,
+    read_json,
+    small_files_among,
+    weight_files,
+)
+from murmura.swarm.huggingface.hub import base_name_of
+from murmura.swarm.huggingface.network import PREFIX
+from murmura.swarm.huggingface.offline import offline
+from murmura.swarm.huggingface.stopping import stop_tokens
+from murmura.swarm.huggingface.tokenizer import load_tokenizer, plain_template_for
+from murmura.swarm.mode_info import Merge
+from murmura.swarm.state.files import replacing, write_all
+
+log = logging.getLogger(__name__)
+
+_FILTERS: Final = {
+    GENERATION_CONFIG: allowed_generation_config,
+    "special_tokens_map.json": allowed_tokenizer_config,
+    "tokenizer_config.json": allowed_tokenizer_config,
+}
+
+
+@offline()
+def save_folder(
+    path: Path,
+    model: HuggingFaceSpec,
+    parameters: Mapping[str, Tensor],
+    about: Mapping[str, Any],
+    *,
+    merge: Merge = False,
+    turns: TurnsSpec | None = None,
+    dtype: str = "",
+    data: DataSpec | None = None,
+) -> int:
+    """Write a model folder, or one with adapters where a run trains those, and return its size in bytes. Raises DataError, OSError.
+
+    Args:
+      model: the run's; config and tokenizer are taken from its folder.
+      parameters: all that is trained, under the names in the run. May be lazy.
+      merge: write the whole model also where adapters are trained.
+      turns: it has learned from conversations, with this around their texts.
+      dtype: of the weights. By default a whole model trained on `examples` keeps the type of its
+        source, and everything else is float32.
+      data: the run's.
+    """
+    if path.exists() and not path.is_dir():
+        raise DataError(f"{path} is a file: name a directory for this run's model")
+    if (
+        path.is_dir()
+        and {file.name for file in path.iterdir()} - {STAGING}
+        and not (path / ABOUT).exists()
+    ):
+        raise DataError(f"{path} contains other files: name a new directory")
+    if merge and model.lora is None:
+        raise DataError("this run trains the whole model: there is nothing to merge")
+    source = Path(model.folder)
+    adapts = model.lora is not None and not merge
+    _check_export(path, source, adapts=adapts)
+    dtype = dtype or ("float32" if adapts else default_dtype(model, data))
+    check_dtype(dtype)
+    trained = None if adapts else TrainedModel(model, parameters, original=merge == "original")
+    chat = data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else turns
+    stops, template = trained_format(source, chat, data)
+    told = {key: about[key] for key in ("run", "run_id", "step")}
+    if chat is not None:
+        told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode(chat)
+    if adapts and model.is_quantized:
+        told["base_bits"] = model.base_bits
+    # ABOUT comes early, so that an interrupted export is recognized as ours.
+    if trained is None:
+        assert model.lora is not None
+        named = {name.removeprefix(PREFIX): converted(t, dtype) for name, t in parameters.items()}
+        path.mkdir(parents=True, exist_ok=True)
+        _write_json(path / ABOUT, told)
+        save_adapters(path, source, model.lora, named, hub_name=base_name_of(model))
+    else:
+        write_shards(path, trained, dtype)
+        _write_json(path / ABOUT, told)
+        _write_json(path / CONFIG, export_config(source, trained.network, dtype) | stops)
+        _write_json(path / GENERATION_CONFIG, trained.network.generation_config.to_diff_dict())
+    _copy_small_files(source, path)
+    if stops:
+        file = path / GENERATION_CONFIG
+        settings = read_json(file) if file.exists() else {}
+        settings.pop("_from_model_config", None)
+        _write_json(file, settings | stops)
+    if template:
+        (path / TEMPLATE).write_text(template, "utf-8")
+    return sum(file.stat().st_size for file in path.iterdir() if file.is_file())
+
+
+def default_dtype(model: HuggingFaceSpec, data: DataSpec | None) -> str:
+    """Return the type in which a whole model is exported. Raises DataError."""
+    if not isinstance(data, ExamplesSpec | OwnDataSpec):
+        return "float32"
+    return stored_dtype(weight_files(Path(model.folder), model.files, partial=True))
+
+
+def trained_format(
+    source: Path, chat: ChatFormat | TurnsSpec | None, data: DataSpec | None
+) -> tuple[dict[str, Any], str]:
+    """Return the stop token setting and the chat template, each empty if the source's still holds."""
+    template = ""
+    if isinstance(chat, TurnsSpec) and not has_template(source):
+        template = template_of(chat)
+    if chat is None and not isinstance(data, ExamplesSpec | OwnDataSpec):
+        return {}, template
+    tokenizer = load_tokenizer(source)
+    if isinstance(chat, ChatFormat) and chat.template != "model":
+        template = plain_template_for(tokenizer, labels=chat.template == "labelled")
+    stops = stop_tokens(source, tokenizer, chat)
+    return ({} if stops == end_tokens(source) else {"eos_token_id": list(stops)}), template
+
+
+def _check_export(path: Path, source: Path, *, adapts: bool) -> None:
+    """Refuse an export that would damage the base model, mix two forms, or be unsafe to load."""
+    if path.resolve() == source.resolve():
+        raise DataError(f"{path} is this run's base model: export to a different directory")
+    if (path / (CONFIG if adapts else ADAPTER_CONFIG)).exists():
+        held, suffix = ("a full model", "adapters") if adapts else ("LoRA adapters", "merged")
+        raise DataError(
+            f"{path} already contains an export in another form ({held}): export to a different directory, such as"
+            f" {path}-{suffix}, or delete {path} first"
+        )
+    if adapts and selects_hub_kernel(read_json(source / CONFIG)):
+        raise DataError(
+            f"loading these adapters would read {source / CONFIG}, which can make transformers download and run"
+            " code: use `murmura export --merged`, which writes a filtered config"
+        )
+
+
+def _copy_small_files(source: Path, path: Path) -> None:
+    """Copy the tokenizer and the generation settings, keeping only allowed keys."""
+    for name in (*TOKENIZER_EXTRAS, TEMPLATE):
+        (path / name).unlink(missing_ok=True)  # of an earlier export
+    for name in TOKENIZER_EXTRAS:
+        if (source / name).is_file():
+            shutil.copyfile(source / name, path / name)
+    for name in small_files_among([file.name for file in source.iterdir()]):
+        if name in _FILTERS:
+            try:
+                _write_json(path / name, _FILTERS[name](read_json(source / name)))
+            except DataError as error:
+                log.warning("%s is not copied to the export: %s", name, error)
+        elif name != CONFIG:
+            shutil.copyfile(source / name, path / name)
+
+
+def _write_json(path: Path, data: Mapping[str, Any]) -> None:
+    with replacing(path) as file:
+        write_all(file, json.dumps(data, indent=2).encode() + b"\n")

@@ -1,0 +1,50 @@
+"""A model that was read from checkpoints, for an export without a running node."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from torch import Tensor
+
+from murmura.swarm.export.single_file import ExportError
+from murmura.swarm.hosting.module import PARAMETERS
+from murmura.swarm.hosting.spool import SpooledTensors
+from murmura.swarm.state.checkpoint import Checkpoint
+from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+
+_NAMED_MAX: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class StoredModel:
+    step: int
+    parameters: Mapping[str, Tensor]
+    about: Mapping[str, Any] = field(default_factory=dict)
+    """Metadata that the mode adds to the export."""
+
+
+class PartsMissingError(ExportError):
+    """Parts of the model are on other machines."""
+
+    def __init__(self, step: int, parts: Collection[str]) -> None:
+        names = ", ".join(list(parts)[:_NAMED_MAX])
+        more = f" and {len(parts) - _NAMED_MAX} more" if len(parts) > _NAMED_MAX else ""
+        super().__init__(f"parts of the model at step {step} are on other machines: {names}{more}")
+
+
+def load_parameters(checkpoint: Checkpoint) -> dict[str, Tensor]:
+    """Return a checkpoint's parameters, without optimizer state. Raises CheckpointRefusedError."""
+    return parameters_of(load_checkpoint(checkpoint, None))
+
+
+def parameters_of(state: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Return the parameters in a part's state, under their names in the module."""
+    prefix = f"{PARAMETERS}/"
+    parameters = {
+        name.removeprefix(prefix): tensor
+        for name, tensor in state.items()
+        if name.startswith(prefix)
+    }
+    return SpooledTensors(parameters)

@@ -1,0 +1,59 @@
+"""Exports a trained model as one file, or as a directory if its kind needs one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from torch import Tensor
+
+from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.single_file import describe, write_tensors
+from murmura.swarm.huggingface.folder import is_gguf
+from murmura.swarm.mode_info import EXPORT_DTYPES, Merge
+from murmura.swarm.state.start import PARAMETERS_SUFFIX
+
+__all__ = ["describe", "save_model"]
+
+
+def save_model(
+    path: Path,
+    run: RunSpec,
+    parameters: Mapping[str, Tensor],
+    about: Mapping[str, Any],
+    *,
+    merge: Merge = False,
+    dtype: str = "",
+) -> int:
+    """Write a model, and return its size in bytes. Raises DataError, OSError.
+
+    Args:
+      merge: merge adapters into the base model, and write all of it.
+      dtype: one of `EXPORT_DTYPES`, or empty for the run's default.
+    """
+    if path.suffix == PARAMETERS_SUFFIX:  # sent to members, so it names no local path
+        return write_tensors(path, parameters, {"step": about["step"]})
+    if dtype and dtype not in EXPORT_DTYPES:
+        raise DataError(f"the dtype must be one of {', '.join(EXPORT_DTYPES)}")
+    if is_gguf(path):
+        from murmura.swarm.export.gguf.writing import save_gguf
+
+        original = merge == "original"
+        return save_gguf(path, run, parameters, step=about["step"], dtype=dtype, original=original)
+    if isinstance(run.model, HuggingFaceSpec):
+        from murmura.swarm.export.huggingface.saving import save_folder
+
+        turns = run.data.turns if isinstance(run.data, ChatsSpec) else None
+        return save_folder(
+            path, run.model, parameters, about, merge=merge, turns=turns, dtype=dtype, data=run.data
+        )
+    if merge:
+        raise DataError("this run trains the whole model: there is nothing to merge")
+    if dtype and any(str(tensor.dtype) != f"torch.{dtype}" for tensor in parameters.values()):
+        raise DataError(
+            f"only Hugging Face models can be converted to {dtype}; built-in models are exported"
+            " in the dtype that they were trained in"
+        )
+    return write_tensors(path, parameters, about)

@@ -1,0 +1,86 @@
+"""An exported model that continues text. Loads torch."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from torch import nn
+
+from murmura.swarm.data.sequences import END_OF_FILE
+from murmura.swarm.inference.byte_model import WindowSession, byte_model
+from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inference.sampling import TEMPERATURE, drawn, seeded
+
+__all__ = ["TEMPERATURE", "TextModel", "drawn"]
+
+
+@dataclass(frozen=True, slots=True)
+class TextModel:
+    """What `murmura export` wrote, ready to use.
+
+    Args:
+      module: maps (N, T) bytes to (N, T, 256) logits of the byte that follows each.
+      context: bytes that it sees at once.
+      run, step: where it comes from.
+    """
+
+    module: nn.Module
+    context: int
+    run: str
+    step: int
+
+    def generate(
+        self,
+        prompt: str,
+        *,
+        length: int = 400,
+        temperature: float = TEMPERATURE,
+        seed: int | None = None,
+    ) -> str:
+        """Return the prompt and how the model goes on with it.
+
+        Args:
+          length: bytes to add; a letter outside of ASCII takes several.
+          temperature: 0 always takes the likeliest byte, 1 follows the model's own odds.
+          seed: one seed gives one text; None gives another one each time.
+        """
+        added = self.continued(prompt.encode(), length=length, temperature=temperature, seed=seed)
+        return prompt + bytes(added).decode("utf-8", "replace")
+
+    def written(
+        self,
+        prompt: str,
+        *,
+        length: int,
+        temperature: float = TEMPERATURE,
+        seed: int | None = None,
+    ) -> Iterator[str]:
+        """Yield the text that follows, piece by piece; arguments as for `generate`."""
+        text = codecs.getincrementaldecoder("utf-8")("replace")
+        for byte in self.continued(
+            prompt.encode(), length=length, temperature=temperature, seed=seed
+        ):
+            yield text.decode(bytes([byte]))
+        yield text.decode(b"", final=True)
+
+    def continued(
+        self,
+        prompt: bytes,
+        *,
+        length: int,
+        temperature: float = TEMPERATURE,
+        seed: int | None = None,
+    ) -> Iterator[int]:
+        """Yield the bytes that follow, one by one. An empty prompt is the start of a file."""
+        session, generator = WindowSession(self.module, self.context), seeded(seed)
+        new = list(prompt or END_OF_FILE)
+        for _ in range(length):
+            new = [drawn(session.feed(new), temperature, generator)]
+            yield new[0]
+
+    def language_model(self) -> LanguageModel:
+        """Return the model in the form that `Completion` takes."""
+        return byte_model(partial(WindowSession, self.module, self.context))

@@ -1,0 +1,55 @@
+"""A run file for a model folder is a run, whatever the model and the machine."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from murmura.node.cli.commands.new import run_file_for
+from murmura.node.create.fine_tuning import STEPS_MIN, new_tuned_run
+from murmura.node.errors import ConfigError
+from murmura.protocols.run import HuggingFaceSpec, run_from_plain
+from tests.swarm.huggingface.folders import make_folder, write_letters
+
+DATA = {"kind": "documents", "pattern": "/letters", "sha256": "0" * 64}
+
+
+@pytest.mark.parametrize("parameters", [40_000, 135_000_000, 70_000_000_000])
+@pytest.mark.parametrize("text_bytes", [1000, 16 << 20])
+@pytest.mark.parametrize(("has_weights", "stages"), [(True, 0), (False, 0), (True, 3)])
+def test_it_is_a_run_with_this_model(
+    parameters: int, text_bytes: int, has_weights: bool, stages: int
+) -> None:
+    model = HuggingFaceSpec(
+        kind="huggingface",
+        sha256="1" * 64,
+        parameters=parameters,
+        layers=3,
+        width=64,
+        vocabulary=300,
+        folder='/home/ann/"my" model',
+    )
+    text = new_tuned_run(
+        *("letters", DATA, ["1 file"], model),
+        has_weights=has_weights,
+        text_bytes=text_bytes,
+        cores=2,
+        stages=stages,
+    )
+    run = run_from_plain(tomllib.loads(text))
+    assert run.model == model
+    assert run.model.folder == model.folder  # type: ignore[union-attr]
+    assert run.training.steps >= STEPS_MIN
+    assert run.optimizer.warmup_steps < run.training.steps
+
+
+def test_a_model_that_cannot_be_cut_is_refused_before_there_is_a_run(tmp_path: Path) -> None:
+    model, letters = (
+        make_folder(tmp_path / "model", kind="opt"),
+        write_letters(tmp_path / "letters"),
+    )
+    assert "collective" in run_file_for(str(letters), model=str(model))
+    with pytest.raises(ConfigError, match=r"OPT.*train it whole"):
+        run_file_for(str(letters), model=str(model), stages=2)

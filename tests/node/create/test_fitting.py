@@ -1,0 +1,118 @@
+"""`murmura new` picks what fits, and forecasts separate the host from the GPU."""
+
+import dataclasses
+import tomllib
+
+import click
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from murmura.node.cli.options import MemorySizes
+from murmura.node.create.fine_tuning import new_tuned_run
+from murmura.node.create.fitting import Fitter, Setup
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import NodeConfig
+from murmura.node.run import forecast
+from murmura.node.run.forecast import Machine, check_fits, fitting_stages
+from murmura.protocols.run import HuggingFaceSpec, run_from_plain
+from murmura.protocols.run.model import LoraSpec
+from murmura.swarm.models.footprint import Activations, Savings, whole
+
+GB = 1 << 30
+MODEL = HuggingFaceSpec(
+    kind="huggingface",
+    sha256="0" * 64,
+    parameters=1_812_039_680,
+    layers=24,
+    width=2048,
+    vocabulary=49152,
+)
+
+
+def run_of(setup):
+    model = MODEL
+    if setup.rank:
+        lora = LoraSpec(rank=setup.rank, alpha=32.0, targets=tuple("qkvogud"))
+        model = dataclasses.replace(MODEL, lora=lora, base_bits=setup.base_bits or 16)
+    text = new_tuned_run(
+        *("big", {"kind": "documents", "pattern": "text", "sha256": "0" * 64}, (), model),
+        has_weights=True,
+        cores=1,
+        stages=setup.stages,
+        layers=setup.layers,
+        optimizer_bits=setup.optimizer_bits or 32,
+    )
+    return run_from_plain(tomllib.loads(text))
+
+
+def choose(*sizes, pretrained=True, say=lambda _: None, **wanted):
+    machines = [Machine(int(size * GB)) for size in sizes]
+    return Fitter(run_of, machines, pretrained).choose(Setup(**wanted), say)
+
+
+@pytest.mark.parametrize(
+    ("size", "flags"),
+    [
+        (64, ""),
+        (40, "--optimizer-bits 8"),
+        (16, "--lora 16"),
+        (4, "--lora 16 --base-bits 8"),
+        (3, "--lora 16 --base-bits 4"),
+    ],
+)
+def test_the_best_setup_that_fits_is_chosen_and_reported(size, flags):
+    lines = []
+    chosen = choose(size, say=lines.append)
+    assert chosen.flags == flags
+    assert lines[0].endswith(f"so the run uses {flags}") == bool(flags)
+    check_fits(run_of(chosen), NodeConfig(device="cpu"), room_bytes=size * GB)
+
+
+def test_explicit_choices_are_kept_and_the_error_names_flags_that_fit():
+    with pytest.raises(ConfigError) as caught:
+        choose(4, rank=16, base_bits=16)
+    assert "--lora 16 --base-bits 8`" in caught.value.hint
+    assert "--lora 16 --base-bits 16 --stages 2`" in caught.value.hint
+    with pytest.raises(ConfigError) as caught:
+        choose(16, pretrained=False)
+    assert "--lora" not in caught.value.hint
+
+
+def test_unequal_machines_get_unequal_stages():
+    chosen = choose(2, 6, stages=2, rank=16, base_bits=16)
+    assert chosen.layers[0] * 3 < chosen.layers[1]
+    assert fitting_stages(run_of(chosen), NodeConfig(memory_max_mb=2048, device="cpu")) == (0,)
+
+
+def test_the_host_and_the_gpu_have_separate_budgets(monkeypatch):
+    run = run_of(Setup())
+    monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda _: 40 * GB)
+    assert "on the GPU" in check_fits(run, NodeConfig(), room_bytes=32 * GB)
+    with pytest.raises(ConfigError):
+        check_fits(run, NodeConfig(), room_bytes=8 * GB)
+    monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda _: 8 * GB)
+    with pytest.raises(ConfigError) as caught:
+        check_fits(run, NodeConfig(), room_bytes=128 * GB)
+    assert "--device cpu" in caught.value.hint
+
+
+@given(st.integers(1, 8192), st.integers(0, 64 * GB))
+def test_no_more_is_recomputed_than_the_budget_requires(tokens, budget):
+    activations = Activations.of(MODEL, whole(MODEL))
+    options = [Savings(), *(Savings(True, count) for count in range(25))]
+    fitting = (option for option in options if activations.size(tokens, option) <= budget)
+    assert activations.savings(tokens, budget) == next(fitting, options[-1])
+
+
+def test_sizes_as_people_type_them():
+    assert MemorySizes()("8GB, 1.5 gib,512M") == (8 * GB, 3 * GB // 2, GB // 2)
+
+
+@given(st.text("0123456789., GMiB-e") | st.text())
+def test_any_text_gives_sizes_or_a_usage_error(text):
+    try:
+        sizes = MemorySizes()(text)
+    except click.BadParameter:
+        return
+    assert len(sizes) == text.count(",") + 1

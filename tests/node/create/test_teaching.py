@@ -1,0 +1,130 @@
+"""`murmura new` for facts and for skills."""
+
+import tomllib
+
+import pytest
+
+from murmura.node.cli.entry import run as cli
+from murmura.node.create.own_data import OwnData
+from murmura.protocols.run import run_from_plain
+from murmura.protocols.schema import SchemaError
+from murmura.swarm.data.corpus.goal import GoalGuess
+from murmura.swarm.data.examples.example import Conversation, Message, Passage, Record
+from murmura.swarm.learner.task import open_task
+from tests.swarm.data.corpus.runs import faq, new, write_rows
+from tests.swarm.huggingface.folders import make_folder, write_letters
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    return make_folder(tmp_path_factory.mktemp("model"))
+
+
+def asked(*texts, validation=False):
+    roles = ("user", "assistant") * 2
+    return Record(Conversation(tuple(map(Message, roles, texts))), validation)
+
+
+TABLE = [asked(f"Where is {n}?", f"On shelf {n}.") for n in range(40)]
+
+
+@pytest.mark.parametrize(
+    ("records", "goal"),
+    [
+        (TABLE, "facts"),
+        (TABLE * 4, "facts"),
+        ([*TABLE, asked("Where?", "Here.", validation=True)], "skill"),
+        ([*TABLE, asked("Where?", "Here.", "Why?", "So.")], "skill"),
+        ([*TABLE, Record(Passage("A letter."))], "skill"),
+        ([asked(f"Review {n}", ["good", "bad"][n % 2]) for n in range(40)], "skill"),
+        ([asked("Ann has 3 pens and buys more. " * 5, f"#### {n}") for n in range(40)], "skill"),
+        ([asked(f"Where is {n}?", str(n)) for n in range(1001)], "skill"),
+    ],
+)
+def test_only_a_small_table_of_short_questions_is_taken_for_facts(records, goal):
+    guess = GoalGuess()
+    for record in records:
+        guess.add(record)
+    assert guess.goal == goal
+
+
+def test_facts_are_all_trained_on_for_long_enough(tmp_path, model, capsys):
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(300)), model)
+    assert "Teaching facts (assumed)" in capsys.readouterr().err
+    assert (run.teaches_facts, run.validates) == (True, False)
+    assert (run.data.training_sequences, run.training.passes) == (300, 20)
+
+
+@pytest.mark.parametrize("options", [{"teach": "skill"}, {"validation": 0.1}])
+def test_a_skill_keeps_its_validation_and_has_no_new_key(tmp_path, model, options, capsys):
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(40)), model, **options)
+    assert "Teaching a skill" in capsys.readouterr().err
+    assert (run.validates, run.data.training_sequences) == (True, 36)
+    assert b"teach" not in run.canonical_bytes()
+
+
+@pytest.mark.parametrize(("teach", "rows"), [("facts", 20), ("skill", 18)])
+def test_the_limit_on_passes_does_not_shorten_the_founders_run(tmp_path, model, teach, rows):
+    run = new(write_rows(tmp_path / "faq.jsonl", faq(20)), model, own=OwnData(), teach=teach)
+    quota = open_task(run).quota
+    assert (quota.sequences, quota.samples) == (rows, run.training.steps * run.training.batch)
+    assert quota.samples >= 20 * rows
+    assert run.table.outer_rate == 1.5
+
+
+def written(capsys, *arguments):
+    assert cli(["new", *map(str, arguments), "--no-owner"]) == 0
+    return run_from_plain(tomllib.loads(capsys.readouterr().out))
+
+
+@pytest.mark.parametrize("flags", [(), ("--own-data",), ("--model",), ("--own-data", "--model")])
+def test_rate_batch_and_members_are_options(tmp_path, model, flags, capsys):
+    flags += (model,) * ("--model" in flags)
+    letters = write_letters(tmp_path / "letters")
+    run = written(capsys, letters, "--lr", "3.25e-5", "--batch", 6, "--members", 3, *flags)
+    assert (run.optimizer.lr, run.training.batch, run.table.peers_to_start) == (3.25e-5, 6, 3)
+
+
+@pytest.mark.parametrize(
+    ("flags", "batch"),
+    [("", 4), ("--members 2", 8), ("--members 2 --own-data", 4), ("--members 2 --teach skill", 4)],
+)
+def test_members_that_share_facts_get_a_larger_batch(tmp_path, model, flags, batch, capsys):
+    data = write_rows(tmp_path / "faq.jsonl", faq(40))
+    assert written(capsys, data, "--model", model, *flags.split()).training.batch == batch
+
+
+def test_a_pipeline_waits_for_its_members_by_stage(tmp_path, model, capsys):
+    data = write_rows(tmp_path / "faq.jsonl", faq(20))
+    run = written(capsys, data, "--model", model, "--stages", 2, "--members", 4, "--batch", 3)
+    assert (run.table.replicas_to_start, run.training.batch) == (2, 3)
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--teach facts", "requires --model"),
+        ("--model m --stages 2 --members 3", "a multiple of --stages"),
+        ("--model m --own-data --teach facts --validation 0.1", "omit --validation"),
+        ("--lr nan", "must be a number"),
+    ],
+)
+def test_options_that_do_not_fit_are_refused(flags, message, capsys):
+    assert cli(["new", "data", *flags.split()]) == 2
+    assert message in capsys.readouterr().err
+
+
+def test_a_byte_model_cannot_be_taught_facts():
+    plain = {"name": "n", "data": {"pattern": "p", "sha256": "0" * 64}}
+    with pytest.raises(SchemaError, match="Hugging Face"):
+        run_from_plain(plain | {"training": {"teach": "facts"}})
+
+
+def test_the_rate_for_facts_follows_the_batch_and_not_the_number_of_facts(tmp_path, model, capsys):
+    def rate(rows, batch):
+        data = write_rows(tmp_path / f"faq{rows}.jsonl", faq(rows))
+        return written(capsys, data, "--model", model, "--lora", 4, "--batch", batch).optimizer.lr
+
+    assert (
+        rate(30, 8) == rate(300, 8) == rate(300, 32) == pytest.approx(1.41 * rate(30, 4), rel=0.05)
+    )

@@ -1,0 +1,213 @@
+"""The arrows between packages, read from the imports of every module. Reasons are values: a failure explains itself."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import subprocess
+import sys
+import tomllib
+from collections.abc import Container, Iterator
+from graphlib import CycleError, TopologicalSorter
+from itertools import chain, pairwise
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+ROOT = Path(__file__).resolve().parent.parent
+ROOMS = ("protocols", "swarm", "moe", "node", "murmura")
+
+MAY_IMPORT = {
+    "protocols": {"protocols"},
+    "swarm": {"protocols", "swarm"},
+    "moe": {"protocols", "swarm", "moe"},
+    "node": {"protocols", "swarm", "moe", "node"},
+    "murmura": {"protocols", "swarm", "moe", "node", "murmura"},
+}
+
+MODES = {
+    mode: (f"protocols/{mode}/", f"swarm/{mode}/", f"node/demo/scenarios/{mode}/")
+    for mode in ("pipeline", "gossip", "collective", "moe")
+}
+MODES["moe"] += ("moe/",)
+"""The rooms of one mode each. Everything else is shared."""
+
+STANDS_ON = {
+    "moe": {"gossip": "what is not an expert is kept together by gossip between the trainers"}
+}
+"""Modes that use another one, each with its reason."""
+
+KNOWS_MODES = {
+    "node/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
+    "node/modes.py": "the registry: one line per mode",
+    "node/script/experts.py": "servers and layers of the Python API are a mode's",
+    "node/script/optimizer.py": "a strategy of the Python API is a mode's table",
+}
+
+ONLY_IN = {
+    "hivemind": (
+        "node/dht/process/",
+        "it and libp2p register the same protobuf symbol; it is large",
+    ),
+    "libp2p": (
+        "node/light/",
+        "it and hivemind register the same protobuf symbol; it is slow to import",
+    ),
+    "quart": ("node/http/", "it is loaded only where the settings want HTTP"),
+    "quart_trio": ("node/http/", "it is loaded only where the settings want HTTP"),
+    "hypercorn": ("node/http/", "it is loaded only where the settings want HTTP"),
+    "prometheus_client": ("node/http/", "metrics are read from the status, in one place"),
+    "asyncio": ("node/dht/process/", "the daemon has one event loop, and it is trio's"),
+}
+
+NEVER = {
+    "pickle": "it can run code that a peer sent",
+    "marshal": "it can run code that a peer sent",
+    "shelve": "it is pickle in a file",
+    "dill": "it is pickle",
+    "cloudpickle": "it is pickle",
+}
+
+PURE = ("trio", "torch", "hivemind", "libp2p", "asyncio", "socket", "numpy")
+
+
+def _imported_names(path: Path) -> Iterator[tuple[str, str]]:
+    """Yield (module, name) for each `from module import name`, and (module, "") for `import module`."""
+    for node in ast.walk(_parsed(path)):
+        if isinstance(node, ast.Import):
+            yield from ((alias.name, "") for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            yield from ((node.module, alias.name) for alias in node.names)
+
+
+def _imports(path: Path, modules: Container[str] = ()) -> Iterator[str]:
+    """Yield what a file imports, named by directory: `node.cli` for `murmura.node.cli`.
+
+    `from package import name` yields the submodule if it is among `modules`.
+    """
+    for imported, name in _imported_names(path):
+        module = imported.removeprefix("murmura.")
+        yield f"{module}.{name}" if f"{module}.{name}" in modules else module
+
+
+@functools.cache
+def _parsed(path: Path) -> ast.Module:
+    return ast.parse(path.read_text("utf-8"))
+
+
+def _modules(*rooms: str) -> list[Path]:
+    """Return the source files; `rglob` does not follow the links in `murmura/`."""
+    return [path for room in rooms for path in sorted((ROOT / room).rglob("*.py"))]
+
+
+def test_no_module_imports_an_earlier_name() -> None:
+    """A user's own `moe.py` would be imported in its place."""
+    for path in _modules(*ROOMS, "benchmarks", "examples"):
+        for module, _ in _imported_names(path):
+            assert module.partition(".")[0] not in set(ROOMS) - {"murmura"}, f"{path}: {module}"
+
+
+def test_every_imported_library_is_declared_with_version_bounds() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    extras = [v for k, v in project["optional-dependencies"].items() if k not in ("dev", "deploy")]
+    declared = set()
+    for requirement in map(Requirement, chain(project["dependencies"], *extras)):
+        assert {">=", "=="} & {bound.operator for bound in requirement.specifier}, requirement
+        declared.add(requirement.name.replace("-", "_"))
+    imported = {name.partition(".")[0] for path in _modules(*ROOMS) for name in _imports(path)}
+    libraries = imported - sys.stdlib_module_names - set(ROOMS)
+    distributions = {"google": "protobuf", "sklearn": "scikit_learn", "yaml": "pyyaml"}
+    assert {distributions.get(name, name) for name in libraries} <= declared
+
+
+@pytest.mark.parametrize("room", ROOMS)
+def test_no_arrow_points_back(room: str) -> None:
+    for path in _modules(room):
+        for name in _imports(path):
+            top = name.partition(".")[0]
+            if top in ROOMS or top in ("tests", "benchmarks"):
+                assert top in MAY_IMPORT[room], f"{path.relative_to(ROOT)} imports {name}"
+
+
+def test_shared_rooms_know_no_mode_and_no_mode_another() -> None:
+    for path in _modules("protocols", "swarm", "moe", "node"):
+        where = path.relative_to(ROOT).as_posix()
+        if where in KNOWS_MODES:
+            continue
+        for name in _imports(path):
+            for mode, rooms in MODES.items():
+                target = name.replace(".", "/") + "/"
+                if not target.startswith(rooms) or where.startswith(rooms):
+                    continue
+                ours = next((m for m, own in MODES.items() if where.startswith(own)), "")
+                assert mode in STANDS_ON.get(ours, {}), (
+                    f"{where} imports {name}, of the mode {mode}"
+                )
+
+
+def test_no_two_folders_import_each_other() -> None:
+    """Types count, too. The files of a folder itself are one place, those of each folder in it another."""
+    folders = {
+        path.relative_to(ROOT)
+        .with_suffix("")
+        .as_posix()
+        .replace("/", ".")
+        .removesuffix(".__init__"): path.parent
+        for path in _modules(*ROOMS)
+    }
+    stands_on: dict[Path, dict[Path, str]] = {}
+    for path in _modules(*ROOMS):
+        for name in _imports(path, folders):
+            if folders.get(name, path.parent) != path.parent:
+                stands_on.setdefault(path.parent, {})[folders[name]] = (
+                    f"{path.relative_to(ROOT)} imports {name}"
+                )
+    order = TopologicalSorter({folder: set(found) for folder, found in stands_on.items()})
+    try:
+        order.prepare()
+    except CycleError as error:
+        circle = error.args[1][::-1]
+        pytest.fail("; ".join(stands_on[one][other] for one, other in pairwise(circle)))
+
+
+def test_each_process_imports_only_its_own_library() -> None:
+    for path in _modules(*ROOMS):
+        where = path.relative_to(ROOT).as_posix()
+        for name in _imports(path):
+            folder, reason = ONLY_IN.get(name.partition(".")[0], ("", ""))
+            assert where.startswith(folder), f"{where} imports {name}: {reason}"
+
+
+def test_nothing_that_can_run_foreign_code_is_imported() -> None:
+    for path in _modules(*ROOMS, "benchmarks"):
+        for name in _imports(path):
+            top = name.partition(".")[0]
+            assert top not in NEVER, f"{path.relative_to(ROOT)} imports {name}: {NEVER[top]}"
+
+
+def test_no_module_calls_torch_load_or_eval() -> None:
+    for path in _modules(*ROOMS, "benchmarks"):
+        for node in ast.walk(_parsed(path)):
+            if not isinstance(node, ast.Call):
+                continue
+            called = ast.unparse(node.func)
+            assert called not in ("torch.load", "eval", "exec"), (
+                f"{path.relative_to(ROOT)}: {called}"
+            )
+
+
+def test_protocols_load_without_event_loop_tensors_or_sockets() -> None:
+    names = [
+        path.relative_to(ROOT).with_suffix("").as_posix().replace("/", ".")
+        for path in _modules("protocols")
+    ]
+    program = (
+        "import importlib, sys\n"
+        f"for name in {names!r}: importlib.import_module('murmura.' + name.removesuffix('.__init__'))\n"
+        f"print(*[name for name in {PURE!r} if name in sys.modules])\n"
+    )
+    shown = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT
+    ).stdout
+    assert shown.split() == [], f"protocols/ pulls in {shown}"
