@@ -61,7 +61,7 @@ def main(*, as_json: bool, source: str, python: str, any_speed: bool) -> None:
     """Measure, print, and exit 1 when something fails or a bound is broken."""
     # A short path: a unix socket's has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
-        newcomer = Newcomer(Path(name))
+        newcomer = Joiner(Path(name))
         result = newcomer.install(python, source or f"git+{ROOT.as_uri()}")
         result |= newcomer.first_run()
     broken = [
@@ -75,7 +75,7 @@ def main(*, as_json: bool, source: str, python: str, any_speed: bool) -> None:
     sys.exit(1 if broken else 0)
 
 
-class Newcomer:
+class Joiner:
     """Somebody with an empty home, and an environment with nothing in it."""
 
     def __init__(self, home: Path) -> None:

@@ -145,7 +145,7 @@ class ExpertDisk:
         self, context: RunContext, codec: ComputeThread, known: Collection[ExpertUID]
     ) -> None:
         self._context = context
-        self._keeper = context.keeper
+        self._checkpoints = context.checkpoints
         self._run = context.run.run_id
         self._codec = codec
         self._known = known
@@ -159,16 +159,16 @@ class ExpertDisk:
 
     async def restore(self, expected: Mapping[str, TensorSpec]) -> Restored:
         """Return what is here and can be used. What cannot be is told, and the checkpoint before it used."""
-        if not self._keeper.enabled:
+        if not self._checkpoints.enabled:
             return Restored({}, {})
         seen = await trio.to_thread.run_sync(self._read_hosts)
         held: dict[ExpertUID, Held] = {}
-        for checkpoint in await self._keeper.scan():
+        for checkpoint in await self._checkpoints.scan():
             uid = self._uid_of(checkpoint.manifest.part)
             if uid is None or uid in held:
                 continue
             self._held_s[uid] = trio.current_time()
-            tensors = await self._keeper.load(checkpoint, expected)
+            tensors = await self._checkpoints.load(checkpoint, expected)
             if tensors is None:
                 continue
             try:
@@ -222,7 +222,7 @@ class ExpertDisk:
 
     async def run(self, held: Callable[[], Writable], core: Placement) -> None:
         """Write what is due, until cancelled."""
-        if not self._keeper.enabled:
+        if not self._checkpoints.enabled:
             return
         while True:
             await trio.sleep(_LOOK_S)
@@ -230,12 +230,12 @@ class ExpertDisk:
             here = held()
             for uid, (part, thread) in here.items():
                 self._held_s[uid] = trio.current_time()
-                await self._keeper.offer_own(part, thread)
+                await self._checkpoints.offer_own(part, thread)
             await self._forget(here.keys())
 
     async def write_hosts(self, core: Placement) -> None:
         """Write down whom this node has seen as hosts, if that has changed. Never raises."""
-        if not self._keeper.enabled or core.sightings == self._written:
+        if not self._checkpoints.enabled or core.sightings == self._written:
             return
         self._written = core.sightings
         lines = tuple(
@@ -255,4 +255,4 @@ class ExpertDisk:
         until_s = trio.current_time() - _FORGET_S
         for uid in [u for u, at_s in self._held_s.items() if at_s < until_s and u not in held]:
             del self._held_s[uid]
-            await self._keeper.forget(part_name(uid))
+            await self._checkpoints.forget(part_name(uid))

@@ -44,7 +44,7 @@ class Export:
     context: RunContext
     resources: Resources
     peer: ExpertPeer
-    keeper: ExpertPlacing
+    placing: ExpertPlacing
     gossip: GossipPeer
     models: Models
 
@@ -94,7 +94,7 @@ class Export:
         if own is not None and not own.frozen and not own.replica:
             return await resources.compute.run_own(part_of(own).snapshot)
         fetch = Fetch(
-            resources.caller, resources.codec, self.keeper.expected, part=part_name(uid), version=None,
+            resources.caller, resources.codec, self.placing.expected, part=part_name(uid), version=None,
         )  # fmt: skip
         problem = "it has no host"
         for _ in range(_TRIES):

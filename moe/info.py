@@ -27,7 +27,7 @@ def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
     return (TRUNK, *(f"{EXPERT_PREFIX}{uid}" for uid in uids))
 
 
-def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
+def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
     """Refuse what means nothing where experts are spread over nodes."""
     if node_options.stage is not None:
         raise ValueError(f"the run {run.name} has no stages: its nodes host experts")
@@ -135,7 +135,7 @@ INFO: Final = ModeInfo(
         Metric(key="stale_refused", counts=True, help="Gradients refused as too old."),
         Metric(key="averages", counts=True, help="Averages of the trunk with other trainers'."),
     ),
-    check_wishes=check_wishes,
+    check_node_options=check_node_options,
     check_data=check_data,
     waits_for=waits_for,
     checkpoint_parts=checkpoint_parts,

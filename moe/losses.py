@@ -23,8 +23,8 @@ _TOGETHER_S: Final = 300.0
 
 
 class Losses:
-    def __init__(self, keeper: CheckpointStore) -> None:
-        self._keeper = keeper
+    def __init__(self, checkpoints: CheckpointStore) -> None:
+        self._checkpoints = checkpoints
         self._generations: dict[ExpertUID, int] = {}
         """Of the last state that was kept."""
         self._steps: dict[ExpertUID, int] = {}
@@ -45,7 +45,7 @@ class Losses:
                 self._steps, self._unsaved = {}, set()
             # The directory is named after these two; the checkpoint has the snapshot's own version.
             named = replace(part, version=self._first.step)
-            item = await self._keeper.abandon(named, thread, steps=self._first.steps)
+            item = await self._checkpoints.abandon(named, thread, steps=self._first.steps)
             self._steps[uid] = steps
             if item.checkpoint is None:
                 self._unsaved.add(uid)

@@ -99,20 +99,20 @@ class MoeMode:
         self._model: ByteTransformerSpec = context.run.model
         self._grids = self._spec.grids(self._model.layers)
         self._capacity = self._spec.experts_per_node or _capacity(self._model, self._spec)
-        if not context.wishes.host:
+        if not context.options.host:
             self._capacity = 0
         self._presence = Presence(
             context.host, context.directory, context.run.run_id, MODE, records=self._records
         )
         self._peer: ExpertPeer | None = None
-        self._keeper: ExpertPlacing | None = None
+        self._placing: ExpertPlacing | None = None
         self._gossip: GossipPeer | None = None
         self._models: Models | None = None
         self._state: StateService | None = None
         self._initial: InitialState | None = None
         """What a run with `[start]` begins from, as far as it is here."""
         self._own = OwnModel(
-            context.keeper,
+            context.checkpoints,
             TRUNK,
             steps=context.run.training.steps,
             unix_s=context.unix_s,
@@ -146,12 +146,12 @@ class MoeMode:
         )
 
     def wire(self) -> Mapping[str, Endpoint]:
-        if self._peer is None or self._keeper is None or self._state is None:
+        if self._peer is None or self._placing is None or self._state is None:
             return {}
         short = Limits(header_bytes_max=64 * 1024, body_bytes_max=0, tensors_max=0)
         wire = {
             **self._peer.wire(),
-            **self._keeper.wire(),
+            **self._placing.wire(),
             STATE_SERVICE: Endpoint(self._answer_state, lambda peer: short),
             GOSSIP_SERVICE: Endpoint(self._answer_gossip, self._gossip_limits),
         }
@@ -176,7 +176,7 @@ class MoeMode:
         self._initial = self._new_initial(resources)
         peer = self._peer = self._new_peer(resources)
         peer.dispatch.is_relayed = self._context.is_relayed
-        keeper = self._keeper = self._new_keeper(resources, peer)
+        placing = self._placing = self._new_placing(resources, peer)
         self._state = StateService(
             self._find_part, resources.compute, resources.codec, kept=self._find_kept
         )
@@ -185,13 +185,13 @@ class MoeMode:
             try:
                 nursery.start_soon(self._presence.run)
                 self._presence.announce(bytes(msgpack.packb({"room": self._capacity})))
-                await nursery.start(keeper.run)
+                await nursery.start(placing.run)
                 await nursery.start(peer.run)
                 self._tell_nodes()
                 task_status.started()
-                self._context.life.has_state(self.name, "hosting experts")
+                self._context.lifecycle.has_state(self.name, "hosting experts")
                 nursery.start_soon(self._look_until_begun)
-                if self._context.wishes.train:
+                if self._context.options.train:
                     await self._train(resources, peer, founds=founds)
                 await trio.sleep_forever()
             finally:
@@ -206,14 +206,14 @@ class MoeMode:
             parts=1 + sum(map(len, self._grids)),
         )  # fmt: skip
         initial.members = lambda: tuple(self._capacities)
-        initial.syncing = lambda reason: context.life.needs_state(self.name, reason)
+        initial.syncing = lambda reason: context.lifecycle.needs_state(self.name, reason)
         return initial
 
     async def _initial_expert(self, uid: ExpertUID) -> Mapping[str, Tensor] | None:
-        if self._initial is None or self._keeper is None:
+        if self._initial is None or self._placing is None:
             return None
-        state = await self._initial.tensors(self._keeper.expected, part=part_name(uid))
-        self._context.life.has_state(self.name, "hosting experts")
+        state = await self._initial.tensors(self._placing.expected, part=part_name(uid))
+        self._context.lifecycle.has_state(self.name, "hosting experts")
         return state
 
     def _new_peer(self, resources: Resources) -> ExpertPeer:
@@ -240,20 +240,20 @@ class MoeMode:
         )
 
     def _host_failed(self, peer: PeerID) -> None:
-        if self._keeper is not None:
-            self._keeper.suspect(peer)
+        if self._placing is not None:
+            self._placing.suspect(peer)
 
     def _newer_generation(self, uid: ExpertUID, generation: int) -> None:
-        if self._keeper is not None:
-            self._keeper.newer(uid, generation)
+        if self._placing is not None:
+            self._placing.newer(uid, generation)
 
     def _looked(self) -> None:
-        if self._keeper is not None:
-            self._keeper.looked()
-            if self._keeper.core.has_unlisted_host:
+        if self._placing is not None:
+            self._placing.looked()
+            if self._placing.core.has_unlisted_host:
                 self._presence.look_now()
 
-    def _new_keeper(self, resources: Resources, peer: ExpertPeer) -> ExpertPlacing:
+    def _new_placing(self, resources: Resources, peer: ExpertPeer) -> ExpertPlacing:
         return ExpertPlacing(
             self._context,
             resources,
@@ -271,7 +271,7 @@ class MoeMode:
 
     async def _train(self, resources: Resources, peer: ExpertPeer, *, founds: bool) -> None:
         """Train the trunk, on a thread of its own, once there are experts. Returns if `[start]` does not fit."""
-        node_options, joins = self._context.wishes, False
+        node_options, joins = self._context.options, False
         async with ComputeThread(
             "trunk",
             prepare=torch_threads(node_options.threads),
@@ -329,7 +329,7 @@ class MoeMode:
                 functools.partial(
                     open_text,
                     self._run,
-                    path=self._context.wishes.data,
+                    path=self._context.options.data,
                     kept_in=self._context.folder,
                 )
             )
@@ -347,7 +347,7 @@ class MoeMode:
             return False
         _, own = await trunk.run_own(learner.snapshot)
         tensors = await self._initial.tensors(expected_specs(own), part=TRUNK)
-        self._context.life.has_state(self.name, "hosting experts")
+        self._context.lifecycle.has_state(self.name, "hosting experts")
         trained = self._run.start.step
         await trunk.run_own(functools.partial(learner.load, tensors, trained=trained))
         return True
@@ -393,8 +393,8 @@ class MoeMode:
         self._tell_nodes()
 
     def _tell_nodes(self) -> None:
-        if self._keeper is not None:
-            self._keeper.nodes_seen(self._capacities)
+        if self._placing is not None:
+            self._placing.nodes_seen(self._capacities)
         if self._gossip is not None:
             self._gossip.contacts_found(tuple(self._capacities))
 
@@ -416,10 +416,10 @@ class MoeMode:
         return self._gossip.limits
 
     def _find_part(self, name: str) -> Part | None:
-        return self._keeper.find_part(name) if self._keeper is not None else None
+        return self._placing.find_part(name) if self._placing is not None else None
 
     def _find_kept(self, name: str, version: int) -> Snapshot | None:
-        found = self._keeper.snapshots.find(name, version) if self._keeper is not None else None
+        found = self._placing.snapshots.find(name, version) if self._placing is not None else None
         if found is None and self._gossip is not None:
             found = self._gossip.snapshots.find(name, version)
         return found
@@ -433,8 +433,8 @@ class MoeMode:
             if self._gossip is not None:
                 self._gossip.drain()
                 await self._trunk_left.wait()
-            if self._keeper is not None:
-                self._keeper.drain()
+            if self._placing is not None:
+                self._placing.drain()
                 await self._experts_left.wait()
         held = (HeldPart(p.name, p.facts(p.version).epoch, p.version) for p in self.parts())
         await self._store_inventory(Inventory(tuple(held), trainers))
@@ -442,7 +442,7 @@ class MoeMode:
             await self._presence.withdraw()
 
     async def _store_inventory(self, inventory: Inventory | None) -> None:
-        if inventory is None or self._context.keeper.enabled:
+        if inventory is None or self._context.checkpoints.enabled:
             folder = self._context.folder
             await trio.to_thread.run_sync(store_inventory, folder, self._run.run_id, inventory)
 
@@ -488,12 +488,12 @@ class MoeMode:
             peers=len(self._capacities) + 1,
             waiting_for=self._waiting_for(),
             resting=self._gossip is None
-            and (not self._context.wishes.train or self._returning_s > 0),
+            and (not self._context.options.train or self._returning_s > 0),
             problems=tuple(filter(None, ("" if finished else self._data_problem, *divergence))),
             diverged=any(divergence),
             warnings=(
                 *(self._gossip.warnings if self._gossip is not None else ()),
-                *(self._keeper.losses.warnings if self._keeper is not None else ()),
+                *(self._placing.losses.warnings if self._placing is not None else ()),
             ),
         )
 
@@ -504,7 +504,7 @@ class MoeMode:
             if self._gossip.finished:
                 return _COMPLETE
             return "another trainer's trunk" if self._gossip.core.starting else None
-        if not self._context.wishes.train or self._peer is None:
+        if not self._context.options.train or self._peer is None:
             return None
         if self._initial is not None and self._initial.problem:
             return f"the run's initial checkpoint: {self._initial.problem}"
@@ -519,20 +519,20 @@ class MoeMode:
     @property
     def _returning_s(self) -> float:
         """How long this node still leaves experts that nobody has to their hosts; 0: no longer."""
-        if self._keeper is None:
+        if self._placing is None:
             return 0.0
-        return max(0.0, self._keeper.core.returning_until_s - trio.current_time())
+        return max(0.0, self._placing.core.returning_until_s - trio.current_time())
 
     def detail(self) -> dict[str, Any]:
-        peer, keeper = self._peer, self._keeper
+        peer, placing = self._peer, self._placing
         status: dict[str, Any] = {
             "data_problem": self._data_problem or None,
             "experts": sum(map(len, self._grids)),
         }
-        if peer is None or keeper is None:
+        if peer is None or placing is None:
             return status
         now_s = trio.current_time()
-        core = keeper.core
+        core = placing.core
         stats = [expert.stats for expert in peer.server.experts.values()]
         learner = self._models.learner if self._models is not None else None
         layers = [mixture.stats for mixture in mixtures(learner.hosted.module)] if learner else []
@@ -547,13 +547,13 @@ class MoeMode:
             "experts_handed_over": core.handed_over,
             "experts_taken_over": core.taken_over,
             "experts_taken_back": core.taken_back,
-            "replicas": sum(map(len, keeper.replicas.named.values())),
-            "replica_of": len(keeper.replicas.core.serving),
-            "replica_averages": keeper.replicas.core.averages,
-            "snapshots_kept": len(keeper.kept),
-            "snapshots_kept_bytes": keeper.snapshots.nbytes,
-            "answers_looked_at": keeper.opinion.looks,
-            "hosts_found_false": keeper.opinion.found,
+            "replicas": sum(map(len, placing.replicas.named.values())),
+            "replica_of": len(placing.replicas.core.serving),
+            "replica_averages": placing.replicas.core.averages,
+            "snapshots_kept": len(placing.kept),
+            "snapshots_kept_bytes": placing.snapshots.nbytes,
+            "answers_looked_at": placing.spot_checker.looks,
+            "hosts_found_false": placing.spot_checker.found,
             "steps_failed": self.steps_failed,
             "experts_missing": sum(layer.experts_missing for layer in layers),
             "gradients_missing": sum(layer.gradients_missing for layer in layers),
@@ -578,13 +578,13 @@ class MoeMode:
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the whole model as one file; with `checkpoint`, a whole checkpoint as well."""
-        gossip, models, peer, keeper = self._gossip, self._models, self._peer, self._keeper
-        if gossip is None or models is None or peer is None or keeper is None:
+        gossip, models, peer, placing = self._gossip, self._models, self._peer, self._placing
+        if gossip is None or models is None or peer is None or placing is None:
             raise ExportRefusedError("this node does not train, or has not started yet")
         if not (self._has_data or gossip.finished):
             raise ExportRefusedError("this node is still fetching the final model")
         assert self._resources is not None
-        export = Export(self._context, self._resources, peer, keeper, gossip, models)
+        export = Export(self._context, self._resources, peer, placing, gossip, models)
         return await export.write(path, checkpoint=bool(options.get("checkpoint")))
 
 

@@ -24,9 +24,9 @@ from murmura.moe.disk import (
 from murmura.moe.losses import Losses
 from murmura.moe.peer import ExpertPeer
 from murmura.moe.replicating import ReplicaPlacing
-from murmura.moe.second_opinion import SecondOpinion
 from murmura.moe.server import Expert, build_expert
 from murmura.moe.snapshots import ExpertSnapshots
+from murmura.moe.spot_check import SpotChecker
 from murmura.protocols.core import DrainWanted, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
@@ -184,7 +184,7 @@ class ExpertPlacing:
         )
         self.snapshots = ExpertSnapshots(context, peer.server, resources.compute, resources.codec)
         self._handing: dict[ExpertUID, _Offered] = {}
-        self.losses = Losses(context.keeper)
+        self.losses = Losses(context.checkpoints)
         self._backed_up: dict[ExpertUID, int] = {}
         """The last version of each hosted expert that another node has."""
         self._disk = ExpertDisk(context, resources.codec, self._known)
@@ -195,15 +195,15 @@ class ExpertPlacing:
             caller=resources.caller,
             compute=resources.compute,
         )
-        self.opinion = SecondOpinion(
+        self.spot_checker = SpotChecker(
             lambda: self.snapshots.kept,
             self.build,
             resources.compute,
             resources.codec,
             found_false=self._found_false,
         )
-        peer.network.on_answer = self.opinion.answered
-        peer.network.on_absent = self.opinion.absent
+        peer.network.on_answer = self.spot_checker.answered
+        peer.network.on_absent = self.spot_checker.absent
         self.expected: dict[str, TensorSpec] = {}
         """Tensors of an expert's state; known once `run` has begun."""
         self._nursery: trio.Nursery | None = None
@@ -643,7 +643,7 @@ class ExpertPlacing:
         kept = await self.snapshots.keep(uid, offer, state.tensors, lambda: self._hosts(uid))
         after = self.snapshots.held(uid)
         if kept and after is not None:
-            self._start(self.opinion.renewed, uid, before, after, self.expected)
+            self._start(self.spot_checker.renewed, uid, before, after, self.expected)
         return kept
 
     def _hosts(self, uid: ExpertUID) -> Sequence[HostRecord]:

@@ -302,7 +302,7 @@ class ScriptExpertsMode:
             self._presence.announce(b"\x80")  # an empty map
             await nursery.start(peer.run)
             task_status.started()
-            context.life.has_state(self.name, "hosting and calling experts")
+            context.lifecycle.has_state(self.name, "hosting and calling experts")
             await self._part.serve(peer)
 
     async def drain(self, deadline_s: float) -> None:

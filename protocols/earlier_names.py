@@ -11,21 +11,26 @@ from __future__ import annotations
 import functools
 import importlib
 import importlib.util
+import operator
 import pkgutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib.abc import InspectLoader, Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
+ClassT = TypeVar("ClassT", bound=type)
 _PREFIX: Final = "murmura."
 
 MOVED: Final = {
+    "moe.second_opinion": "moe.spot_check",
     "node.checkpoint_export": "node.export.checkpoints",
     "node.config": "node.host.config",
     "node.embedded": "node.script.join",
     "node.experts": "node.script.experts",
+    "node.host.meant": "node.host.coercion",
+    "node.life": "node.lifecycle",
     "node.local": "node.control.local",
     "node.optimizer": "node.script.optimizer",
     "node.run.best_export": "node.export.best",
@@ -41,13 +46,29 @@ MOVED: Final = {
     "node.run.new_own": "node.create.own_data",
     "node.run.new_tuned": "node.create.fine_tuning",
     "node.runfile": "node.run.file",
+    "node.security.guests": "node.security.allowlist",
+    "node.security.hearing": "node.security.peer_filter",
+    "protocols.averaging.accounts": "protocols.averaging.round_stats",
+    "protocols.averaging.meeting": "protocols.averaging.rendezvous",
+    "protocols.averaging.quarrels": "protocols.averaging.pair_failures",
     "protocols.experts": "protocols.moe",
     "protocols.experts.epoch": "protocols.moe.generation",
     "protocols.experts.spec": "protocols.moe.settings",
+    "protocols.gossip.newcomer": "protocols.gossip.joining",
+    "protocols.guests": "protocols.allowlist",
     "protocols.ledger": "protocols.pipeline",
     "protocols.ledger.epoch": "protocols.pipeline.term",
+    "protocols.life": "protocols.lifecycle",
+    "protocols.pipeline.companions": "protocols.pipeline.former_members",
+    "protocols.pipeline.muster": "protocols.pipeline.resume_quorum",
+    "protocols.pipeline.patience": "protocols.pipeline.backoff",
+    "protocols.pipeline.pulse": "protocols.pipeline.failure_detector",
     "protocols.public": "protocols.run.public",
     "protocols.run.pipeline": "protocols.pipeline.settings",
+    "protocols.verification.drawing": "protocols.verification.selection",
+    "protocols.verification.words": "protocols.verification.statements",
+    "swarm.averaging.notary": "swarm.averaging.commitments",
+    "swarm.calls.lulls": "swarm.calls.pauses",
     "swarm.chat": "swarm.data.chat",
     "swarm.corpus": "swarm.data.corpus",
     "swarm.data.chats": "swarm.data.legacy.chats",
@@ -68,6 +89,10 @@ MOVED: Final = {
     "swarm.learner.saving": "swarm.export.writing",
     "swarm.learner.script": "swarm.script.thread",
     "swarm.learner.unshared": "swarm.script.unshared",
+    "swarm.pipeline.doubts": "swarm.pipeline.probing",
+    "swarm.pipeline.farewell": "swarm.pipeline.last_record",
+    "swarm.pipeline.replay": "swarm.pipeline.recompute",
+    "swarm.pipeline.second_opinion": "swarm.pipeline.spot_check",
     "swarm.schedule": "swarm.hosting.schedule",
     "swarm.state.export": "swarm.export.single_file",
     "swarm.state.stored_model": "swarm.export.stored_model",
@@ -77,10 +102,39 @@ MOVED: Final = {
 """Earlier name -> present name below `murmura`, for modules and whole packages."""
 
 RENAMED: Final = {
+    "moe.spot_check:SecondOpinion": "SpotChecker",
+    "node.host.coercion:settled": "coerced",
+    "node.host.coercion:written_right": "corrected",
+    "node.lifecycle.state:NodeLife": "NodeLifecycle",
+    "node.run.file:doubts": "warnings_about",
+    "node.security.allowlist:Guests": "Allowlist",
+    "node.security.peer_filter:HeardDirectory": "FilteredDirectory",
+    "node.security.peer_filter:HeardHost": "FilteredHost",
+    "protocols.allowlist:GuestList": "SignedAllowlist",
+    "protocols.averaging.pair_failures:Quarrels": "PairFailures",
+    "protocols.averaging.rendezvous:Meetings": "Rendezvous",
+    "protocols.gossip.joining:Newcomer": "Joiner",
+    "protocols.lifecycle:Life": "Lifecycle",
+    "protocols.lifecycle:LifeSnapshot": "LifecycleSnapshot",
+    "protocols.lifecycle:LifeState": "LifecycleState",
     "protocols.pipeline.announcements:Gossip": "Announcer",
+    "protocols.pipeline.backoff:Patience": "Backoff",
     "protocols.pipeline.calls:HandedCall": "DirectCall",
+    "protocols.pipeline.failure_detector:Pulse": "FailureDetector",
+    "protocols.pipeline.former_members:Companions": "FormerMembers",
+    "protocols.pipeline.former_members:goes_on_from": "continues_from",
+    "protocols.pipeline.resume_quorum:Muster": "ResumeQuorum",
+    "protocols.verification.statements:Word": "SignedStatement",
+    "swarm.averaging.commitments:Notary": "Committer",
+    "swarm.calls.pauses:Lulls": "CallPauses",
     "swarm.data.legacy.text:is_within": "swarm.data.places:is_within",
     "swarm.data.sequences:Dataset": "swarm.data.legacy.sampler:Dataset",
+    "swarm.mode:Keeper": "CheckpointStore",
+    "swarm.mode:Life": "Lifecycle",
+    "swarm.mode_info:Wishes": "NodeOptions",
+    "swarm.pipeline.last_record:Farewell": "LastRecord",
+    "swarm.pipeline.probing:Doubts": "Prober",
+    "swarm.pipeline.spot_check:SecondOpinion": "SpotChecker",
 }
 """`present module:earlier name` -> its name now, with the module if that is another."""
 _WITH_RENAMED: Final = {_PREFIX + key.partition(":")[0] for key in RENAMED}
@@ -111,6 +165,25 @@ def redirect(package: str) -> None:
     """Make a package an alias if it is being imported by its directory name, as in a checkout."""
     if not package.startswith(_PREFIX):
         sys.modules[package] = importlib.import_module(_PREFIX + package)
+
+
+def formerly(**present: str) -> Callable[[ClassT], ClassT]:
+    """Let a class keep the earlier names of constructor arguments and attributes: `earlier="now"`."""
+
+    def decorate(cls: Any) -> Any:
+        initialize = cls.__init__
+
+        @functools.wraps(initialize)
+        def accept_earlier(self: Any, *args: Any, **named: Any) -> None:
+            named |= {now: named.pop(name) for name, now in present.items() if name in named}
+            initialize(self, *args, **named)
+
+        cls.__init__ = accept_earlier
+        for name, now in present.items():
+            setattr(cls, name, property(operator.attrgetter(now)))
+        return cls
+
+    return decorate
 
 
 class _AliasLoader(Loader):

@@ -17,6 +17,7 @@ import trio
 
 from murmura.protocols.answers import Answers
 from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import IsRelayed, nobody_is_relayed
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from murmura.swarm.state.checkpoint import Checkpoint
 
 
-class Life(Protocol):
+class Lifecycle(Protocol):
     """The node's state machine, as far as a mode reports to it."""
 
     def needs_state(self, service: str, reason: str) -> None:
@@ -113,10 +114,7 @@ class CheckpointStore(Protocol):
         ...
 
 
-Keeper = CheckpointStore
-"""Its earlier name, for modes of others."""
-
-
+@formerly(wishes="options", life="lifecycle", keeper="checkpoints")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunContext:
     """What a mode gets from the node, for as long as the node lives."""
@@ -130,16 +128,16 @@ class RunContext:
     rates: Rates
     run_key: bytes | None
     """None for a public run."""
-    wishes: NodeOptions
+    options: NodeOptions
     founding: Callable[[], Any]
     """`await founding()` is true when this node begins the run, false when it joins it; known after a while."""
     folder: Path
     """Of this run, private to this node."""
-    life: Life
+    lifecycle: Lifecycle
     refuses_work: Callable[[], str | None]
     """Why this node takes no new work just now, or None."""
     rng: random.Random
-    keeper: CheckpointStore
+    checkpoints: CheckpointStore
     unix_s: Callable[[], float]
     """Wall clock, where something must grow over this node's restarts."""
     is_relayed: IsRelayed = nobody_is_relayed

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
 from murmura.protocols.contributions.ledger import Stepping
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.units import Unit
@@ -37,10 +38,6 @@ class NodeOptions:
     """Of this start alone: go on from the disks of those who are back, without a majority."""
     generate_cache_bytes: int = 1 << 30
     """For the KV caches of members' answers; 0 opts out of computing them."""
-
-
-Wishes = NodeOptions
-"""Its earlier name, for modes of others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +154,7 @@ UnusedSettings: TypeAlias = Iterator[tuple[str, tuple[str, ...], str]]
 """Each is a table, some of its keys, and the circumstance in which they are not used."""
 
 
+@formerly(check_wishes="check_node_options")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModeInfo:
     """What the command line and the node know of a mode before, or without, loading torch."""
@@ -173,7 +171,7 @@ class ModeInfo:
     """It can compute on a GPU, and `measure` takes the volunteer's `device` by that name. Else it uses the processor."""
     metrics: tuple[Metric, ...] = ()
     """Figures of its section that are worth a curve, besides those that all modes have."""
-    check_wishes: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None
+    check_node_options: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None
     """Raises ValueError if the run does not allow the options, and DataError if it needs a missing plug-in."""
     check_data: Callable[[RunSpec, str], str] = lambda run, path: "nothing to read"
     """Reads the run's data, from `path` if given, and says what was found. Raises swarm.data.errors.DataError."""

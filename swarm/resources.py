@@ -14,7 +14,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.ports import Host
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.lulls import Lulls
+from murmura.swarm.calls.pauses import CallPauses
 from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 
 _COMPUTE_QUEUE: Final = 64
@@ -54,13 +54,13 @@ async def open_resources(
     run_key: bytes | None,
     guard: Guard,
     rates: Rates,
-    lulls: Lulls | None = None,
+    call_pauses: CallPauses | None = None,
     limits: Limits,
     threads: int = 1,
     nice: int = 0,
     batch_max: int = 1,
     device: str = "cpu",
-    room_bytes: int = 0,
+    spare_bytes: int = 0,
 ) -> AsyncIterator[Resources]:
     """Start the threads and the caller, and end them with the block.
 
@@ -68,7 +68,7 @@ async def open_resources(
       limits: of answers to our calls.
       batch_max: tasks of one kind that the compute thread may join.
       device: that the volunteer wants, see `swarm.hosting.device`.
-      room_bytes: memory that the compute thread may use to save work.
+      spare_bytes: memory that the compute thread may use to save work.
     """
     async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
         compute = await stack.enter_async_context(
@@ -79,7 +79,7 @@ async def open_resources(
                 queue_max=_COMPUTE_QUEUE,
                 batch_max=batch_max,
                 device=device,
-                room_bytes=room_bytes,
+                spare_bytes=spare_bytes,
             )
         )
         codec = await stack.enter_async_context(
@@ -92,7 +92,7 @@ async def open_resources(
             run_key=run_key,
             guard=guard,
             rates=rates,
-            lulls=lulls,
+            call_pauses=call_pauses,
         )
         await nursery.start(caller.run)
         resources = Resources(caller, compute, codec)

@@ -52,7 +52,7 @@ async def main(folder: Path, options: dict[str, Any]) -> None:
             spec=AveragingSpec(group_max=options["group"], exchange_floor_s=20.0),
             codec=options["codec"], rng=random.Random(identity.peer_id),
             clips=options["verified"],
-            notary=_verifier(folder, identity, caller, codec) if options["verified"] else None,
+            committer=_verifier(folder, identity, caller, codec) if options["verified"] else None,
         )  # fmt: skip
         caller.on_unreachable = averager.lost
         endpoints = Endpoints(
@@ -75,7 +75,7 @@ def _verifier(folder: Path, identity: Identity, caller: Caller, codec: ComputeTh
 
     return Verifier(
         RUN, identity, verify_signature, caller, codec, signed=folder / "signed", validators=1,
-        steps_max=1, handed_in=lambda: (b"", 1), recompute=recompute, proven=lambda evidence: None,
+        steps_max=1, submitted=lambda: (b"", 1), recompute=recompute, proven=lambda evidence: None,
     )  # fmt: skip
 
 

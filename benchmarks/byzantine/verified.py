@@ -24,7 +24,7 @@ from murmura.protocols.verification.audit import KEPT_MAX, Audit
 from murmura.protocols.verification.events import Check, Checked, Found, MeanAgreed
 from murmura.protocols.verification.evidence import encode_evidence, examine_untrusted
 from murmura.protocols.verification.messages import Commitment, Committed, Reveal, group_digest
-from murmura.protocols.verification.words import digest, sign
+from murmura.protocols.verification.statements import digest, sign
 from murmura.swarm.averaging.butterfly import part_slices
 from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.collective.outer import Fragments, Outer

@@ -67,7 +67,7 @@ def measure(case: Case) -> dict[str, Any]:
         run = read_run_file(file)
     (part,) = forecasts(run)
     forecast = peak(run, part, Machine(int(case.limit_gb * GB))).host_bytes
-    measured = max(life.peak_bytes for life in lives)
+    measured = max(lifecycle.peak_bytes for lifecycle in lives)
     step_s = first["training_seconds"] / first["steps_trained"]
     return {
         "parameters": part.parameters,
@@ -78,8 +78,8 @@ def measure(case: Case) -> dict[str, Any]:
         "step_seconds": round(step_s, 1),
         "tokens_per_second": round(case.context / step_s, 1),
         "stall_timeout_s": case.stall_timeout_s,
-        "liveness_probes": sum(life.probes for life in lives),
-        "liveness_failures": sum(life.failed_probes for life in lives),
+        "liveness_probes": sum(lifecycle.probes for lifecycle in lives),
+        "liveness_failures": sum(lifecycle.failed_probes for lifecycle in lives),
         "loss": first["loss"],
     }
 

@@ -142,9 +142,11 @@ class Swarm:
         host, rng = self.network.join(signer.peer_id), random.Random(f"{run.seed}:{number}")
         guard, rates = Guard(), Rates(upload_bytes_per_s=machine.upload_bytes_s)
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": rates}
-        unused: dict[str, Any] = dict.fromkeys(("directory", "life", "keeper", "founding"))
+        unused: dict[str, Any] = dict.fromkeys(
+            ("directory", "lifecycle", "checkpoints", "founding")
+        )
         context = RunContext(
-            run=run, signer=signer, verify=verify_signature, host=host, wishes=NodeOptions(),
+            run=run, signer=signer, verify=verify_signature, host=host, options=NodeOptions(),
             folder=self._folder, refuses_work=lambda: None, rng=rng, unix_s=trio.current_time,
             contributions=ledger, **shared, **unused,
         )  # fmt: skip

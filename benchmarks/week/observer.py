@@ -42,7 +42,7 @@ class Findings:
 class _Seen:
     """What is remembered of one volunteer."""
 
-    life: int = 0
+    lifecycle: int = 0
     rewinds: int = 0
     versions: deque[tuple[float, int]] = field(default_factory=deque)
     """Since its last adoption, by time."""
@@ -103,11 +103,11 @@ class Observer:
 
     def _check_resumed(self, volunteer: Volunteer, seen: _Seen) -> None:
         now_s, version, rewinds = trio.current_time(), volunteer.version, _rewinds(volunteer)
-        if seen.life != volunteer.lives:
+        if seen.lifecycle != volunteer.lives:
             saved = min(seen.saved, volunteer.run.training.steps)
             if rewinds == seen.rewinds and version < saved - _round_steps(volunteer):
                 self.fail("silent_losses", f"{volunteer} had step {saved} and resumed at {version}")
-            seen.life, seen.rewinds, seen.saved = volunteer.lives, rewinds, version
+            seen.lifecycle, seen.rewinds, seen.saved = volunteer.lives, rewinds, version
             seen.versions.clear()
             seen.active_s = now_s
         seen.versions.append((now_s, version))
@@ -116,13 +116,13 @@ class Observer:
 
     def _check_reports(self) -> None:
         for loss in list(self._unreported):
-            at_s, volunteer, life, version, steps = loss
+            at_s, volunteer, lifecycle, version, steps = loss
             rows = volunteer.mode.detail().get("abandoned", ()) if volunteer.holder else ()
             if any(row["step"] == version and row["checkpoint"] for row in rows):
                 self.note("reported_losses", f"{volunteer}: {steps} steps")
             elif trio.current_time() < at_s + _REPORT_S:
                 continue
-            elif volunteer.is_online and volunteer.lives == life:
+            elif volunteer.is_online and volunteer.lives == lifecycle:
                 self.fail("silent_losses", f"{volunteer} left {steps} steps behind unreported")
             self._unreported.remove(loss)
 

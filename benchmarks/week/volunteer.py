@@ -102,7 +102,7 @@ class Volunteer:
         self.store.enter_scheduled()
         self.active = self.store.active()
         self.run, self.health = self.active.run, Health()
-        self.keeper = Checkpoints(CONFIG, self.store.folder, self.run.run_id)
+        self.checkpoints = Checkpoints(CONFIG, self.store.folder, self.run.run_id)
         self._directory = _Directory(world, self.signer)
         self._scope, self._ended = trio.CancelScope(), trio.Event()
         self._compute = _Thread()
@@ -110,8 +110,8 @@ class Volunteer:
             run=self.run, signer=self.signer, verify=verify_signature,
             host=world.network.join(self.me), directory=self._directory,
             guard=self.guard, rates=Rates(), run_key=None,
-            wishes=NodeOptions(data=world.setting.texts[self.number]), founding=self._founds,
-            folder=self.store.folder, life=_Life(), refuses_work=lambda: None, keeper=self.keeper,
+            options=NodeOptions(data=world.setting.texts[self.number]), founding=self._founds,
+            folder=self.store.folder, lifecycle=_Life(), refuses_work=lambda: None, checkpoints=self.checkpoints,
             rng=random.Random(f"{self.me}:{self.lives}"), unix_s=trio.current_time,
         )  # fmt: skip
         self.mode = _Mode(context, self)
@@ -124,7 +124,7 @@ class Volunteer:
     async def stop(self) -> None:
         """Drain and save, as after Ctrl-C."""
         await self.mode.drain(_DRAIN_S)
-        await self.keeper.save_last(self.mode.parts(), cast("Any", self._compute))
+        await self.checkpoints.save_last(self.mode.parts(), cast("Any", self._compute))
         await self.kill()
 
     async def kill(self) -> None:
@@ -151,7 +151,7 @@ class Volunteer:
         if self.run.phase_id == self.run.run_id:
             return (self.number, self.lives) == (0, 1)
         node = SimpleNamespace(
-            run=self.run, config=CONFIG, checkpoints=self.keeper, directory=self._directory,
+            run=self.run, config=CONFIG, checkpoints=self.checkpoints, directory=self._directory,
             membership=SimpleNamespace(original=self.world.setting.run, folder=self.store.folder),
             peer_id=self.me, rng=random.Random(self.number),
         )  # fmt: skip
@@ -165,8 +165,8 @@ class Volunteer:
         with self._scope:
             async with trio.open_nursery() as nursery:
                 await nursery.start(caller.run)
-                await nursery.start(self.keeper.run)
-                self.keeper.best.restore()
+                await nursery.start(self.checkpoints.run)
+                self.checkpoints.best.restore()
                 await nursery.start(mode.run, resources)
                 await Endpoints(context.host, phase, limits=mode.limits, **shared).open(mode.wire())
         ended.set()
@@ -216,7 +216,7 @@ class _Learner(TimedLearner):
 
 
 class _Thread(VirtualThread):
-    device, room_bytes = "cpu", None
+    device, spare_bytes = "cpu", None
 
     def __init__(self) -> None:
         super().__init__()

@@ -52,7 +52,7 @@ class Amendments:
     name = SERVICE
 
     def __init__(self, node: Node) -> None:
-        membership, self._host = node.membership, node.guests.host
+        membership, self._host = node.membership, node.allowlist.host
         assert membership.original is not None
         self._node = node
         self._store = Store(membership.folder, membership.original)
@@ -75,7 +75,7 @@ class Amendments:
         self.surveying = Surveying(node, self._caller)
 
     def _follower(self, chain: Chain) -> Follower:
-        return Follower(chain, self._active, verify_signature, self._node.guests.refuses)
+        return Follower(chain, self._active, verify_signature, self._node.allowlist.refuses)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         self._core = self._follower(self._core.chain)
@@ -155,8 +155,8 @@ class Amendments:
                     nursery.start_soon(self._prepare, chain, self._preparing)
             case Enter(chain):
                 self._store.schedule(chain)
-                if node.life.takes_work and not node.pausing.embedded:
-                    node.life.drain_to_restart("to apply an amendment", node.config.drain_s)
+                if node.lifecycle.takes_work and not node.pausing.embedded:
+                    node.lifecycle.drain_to_restart("to apply an amendment", node.config.drain_s)
             case _:
                 assert_never(effect)
 
@@ -168,7 +168,7 @@ class Amendments:
             last.summary,
             extra=DISPLAY,
         )
-        self._node.guests.access, self._disk_problem = chain.access, ""
+        self._node.allowlist.access, self._disk_problem = chain.access, ""
         try:
             self._store.keep(chain)
         except NodeError as error:
@@ -188,7 +188,7 @@ class Amendments:
                 await self._caller.call(peer, SERVICE, encode(message), deadline_s=deadline_s)
             if message.refused:
                 await trio.sleep(_LOOK_S)  # in which it may show a newer chain
-                if self._node.guests.refuses(peer):
+                if self._node.allowlist.refuses(peer):
                     await self._host.disconnect(peer)  # ends the streams that are open already
         finally:
             self._sending.discard((peer, message))

@@ -65,7 +65,10 @@ class _Commands:
         self._node = node
 
     async def version(self, params: Params) -> dict[str, Any]:
-        return {"control_version": PROTOCOL_VERSION, "state": self._node.life.snapshot.state.value}
+        return {
+            "control_version": PROTOCOL_VERSION,
+            "state": self._node.lifecycle.snapshot.state.value,
+        }
 
     async def status(self, params: Params) -> dict[str, Any]:
         return build_status(self._node, now_unix_s=unix_s())
@@ -125,7 +128,7 @@ class _Commands:
             raise ControlError("bad-params", "deadline_s must be a number of seconds")
         if not 0 <= deadline_s <= 3600:
             raise ControlError("bad-params", "deadline_s must be 0 to 3600 seconds")
-        self._node.life.drain("asked by `murmura stop` or `murmura drain`", float(deadline_s))
+        self._node.lifecycle.drain("asked by `murmura stop` or `murmura drain`", float(deadline_s))
         return {"deadline_seconds": float(deadline_s)}
 
     async def ended(self, params: Params) -> dict[str, Any]:
@@ -191,7 +194,7 @@ class _Commands:
                 }
                 for ban in self._node.banning.live()
             ],
-            "banned_by_owner": list(map(self._named, self._node.guests.access.banned)),
+            "banned_by_owner": list(map(self._named, self._node.allowlist.access.banned)),
         }
 
     async def ban(self, params: Params) -> dict[str, Any]:
@@ -213,24 +216,24 @@ class _Commands:
             "schema_version": SCHEMA_VERSION,
             "peer_id": str(peer),
             "was_banned": was_banned,
-            "banned_by_owner": peer in self._node.guests.access.banned,
+            "banned_by_owner": peer in self._node.allowlist.access.banned,
         }
 
     async def guests(self, params: Params) -> dict[str, Any]:
         """List who may take part in a run that is for certain people, and who would like to."""
         node = self._node
-        owner = node.guests.owner
+        owner = node.allowlist.owner
         return {
             "schema_version": SCHEMA_VERSION,
             "owner": None if owner is None else str(owner),
-            "guests": [self._named(peer) for peer in node.guests.peers],
-            "amended": node.guests.access.allowlist is not None,
-            "knocking": [self._named(peer) for peer in node.guests.knocking],
+            "guests": [self._named(peer) for peer in node.allowlist.peers],
+            "amended": node.allowlist.access.allowlist is not None,
+            "knocking": [self._named(peer) for peer in node.allowlist.knocking],
         }
 
     async def admit(self, params: Params) -> dict[str, Any]:
         peer = await self._peer(params)
-        self._node.guests.admit(peer, remove=bool(params.get("remove")))
+        self._node.allowlist.admit(peer, remove=bool(params.get("remove")))
         return {"schema_version": SCHEMA_VERSION, "peer_id": str(peer)}
 
     async def resolve(self, params: Params) -> dict[str, Any]:
@@ -267,8 +270,11 @@ class _Commands:
         """Return who is meant: by its whole id, or by the name or the last characters that a status shows."""
         text = str(params.get("peer", ""))
         unheard = [ban.peer for ban in self._node.banning.live()]
-        unheard += [*self._node.guests.knocking, *self._node.guests.peers]
-        unheard += [*self._node.guests.access.banned, *(self._node.guests.access.allowlist or ())]
+        unheard += [*self._node.allowlist.knocking, *self._node.allowlist.peers]
+        unheard += [
+            *self._node.allowlist.access.banned,
+            *(self._node.allowlist.access.allowlist or ()),
+        ]
         known = {*self._node.names, *unheard, *await self._node.host.peers()}
         found = [p for p in known if text in (str(p), p.short, self._node.names.get(p))]
         if len(found) == 1:

@@ -81,7 +81,7 @@ class Connections:
         if silent:
             log.info("reopening dead connections: peers=%d", len(silent))
             self._replaced += len(silent)
-            node.life.redial.set()
+            node.lifecycle.redial.set()
         node.duplicate.look()  # which announces our addresses, too
 
     async def _some_answer(self) -> bool:

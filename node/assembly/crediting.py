@@ -174,7 +174,7 @@ def _phase_caller(node: Node) -> Caller:
         run_key=node.membership.run_key,
         guard=node.guard,
         rates=node.rates,
-        lulls=node.lulls,
+        call_pauses=node.call_pauses,
     )
 
 

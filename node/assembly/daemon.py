@@ -57,10 +57,10 @@ from murmura.node.host.limits import (
 )
 from murmura.node.host.paths import Paths
 from murmura.node.host.systemd import Supervisor
-from murmura.node.life.notices import Notices, cloud_of
-from murmura.node.life.overtime import Overtime
-from murmura.node.life.pausing import PausingService
-from murmura.node.life.state import NodeLife
+from murmura.node.lifecycle.notices import Notices, cloud_of
+from murmura.node.lifecycle.overtime import Overtime
+from murmura.node.lifecycle.pausing import PausingService
+from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.p2pd.relay import Relay
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.file import data_place, memory_max_bytes, written_pattern
@@ -68,9 +68,9 @@ from murmura.node.run.join_command import join_command
 from murmura.node.run.last_flags import keep_flags, restored_flags
 from murmura.node.run.last_run import RESTARTED, keep_last_run
 from murmura.node.run.membership import Membership, resolve
+from murmura.node.security.allowlist import Allowlist
 from murmura.node.security.banning import Banning
-from murmura.node.security.guests import Guests
-from murmura.node.security.hearing import HeardDirectory, HeardHost
+from murmura.node.security.peer_filter import FilteredDirectory, FilteredHost
 from murmura.node.services import ServiceGroup
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
@@ -78,7 +78,7 @@ from murmura.protocols.notices import ADDRESS
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.lulls import Lulls
+from murmura.swarm.calls.pauses import CallPauses
 
 log = logging.getLogger(__name__)
 
@@ -196,7 +196,7 @@ async def serve(
     """
     supervisor = supervisor or Supervisor()
     config, paths = startup.effective.config, startup.effective.paths
-    life = NodeLife(
+    lifecycle = NodeLifecycle(
         isolated_after_s=config.isolated_after_s,
         first=startup.membership.first,
         drain_s=config.drain_s,
@@ -205,14 +205,14 @@ async def serve(
     node: Node | None = None
     async with trio.open_nursery() as infrastructure:
         if opened is None:
-            await infrastructure.start(watch_signals, life, config.drain_s, overtime.wait)
-        infrastructure.start_soon(_cancel_when_leaving, life, infrastructure.cancel_scope)
+            await infrastructure.start(watch_signals, lifecycle, config.drain_s, overtime.wait)
+        infrastructure.start_soon(_cancel_when_leaving, lifecycle, infrastructure.cancel_scope)
         rng = random.Random()  # jitter only: nothing that peers must agree on is drawn from it
         async with (
             listen(paths.socket) as listener,
             connect(config, paths, startup.identity, rng) as network,
         ):
-            node = assemble(startup, life, network, rng)
+            node = assemble(startup, lifecycle, network, rng)
             node.overtime = overtime
             punching = Punching(node)
             await serve_public(node, punching)
@@ -234,14 +234,14 @@ async def serve(
             await _work(node, punching, supervisor, build_services)
             node.released.set()
             await control.answer_last()
-            life.drained()
+            lifecycle.drained()
             infrastructure.cancel_scope.cancel()
     if node is not None and node.fatal is not None:
         raise node.fatal
-    if node is not None and opened is None and not life.starts_again:
+    if node is not None and opened is None and not lifecycle.starts_again:
         node.checkpoints.require_written()
         log.info("stopped: %s", terminal.checkpoint_line(node), extra=logs.DISPLAY)
-    return life.starts_again
+    return lifecycle.starts_again
 
 
 async def _serve_http(node: Node, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -253,26 +253,28 @@ async def _serve_http(node: Node, *, task_status: Any = trio.TASK_STATUS_IGNORED
         await server.run(task_status=task_status)
 
 
-def assemble(startup: Startup, life: NodeLife, network: Network, rng: random.Random) -> Node:
+def assemble(
+    startup: Startup, lifecycle: NodeLifecycle, network: Network, rng: random.Random
+) -> Node:
     config, membership = startup.effective.config, startup.membership
     guard = Guard()
     rates = Rates(
         upload_bytes_per_s=_bytes_per_s(config.upload_mbit_s),
         download_bytes_per_s=_bytes_per_s(config.download_mbit_s),
     )
-    lulls = Lulls()
+    call_pauses = CallPauses()
     banning = Banning(startup.effective.paths.state_dir, network.host, network.unix_s)
-    not_banned = HeardHost(network.host, banning.is_banned)
-    guests = Guests(membership, startup.identity, not_banned, guard, rates)
-    guests.access = startup.access
+    not_banned = FilteredHost(network.host, banning.is_banned)
+    allowlist = Allowlist(membership, startup.identity, not_banned, guard, rates)
+    allowlist.access = startup.access
 
     def is_unheard(peer: PeerID) -> bool:
-        return banning.is_banned(peer) or guests.refuses(peer)
+        return banning.is_banned(peer) or allowlist.refuses(peer)
 
     network = replace(
         network,
-        host=HeardHost(network.host, is_unheard),
-        directory=HeardDirectory(network.directory, is_unheard),
+        host=FilteredHost(network.host, is_unheard),
+        directory=FilteredDirectory(network.directory, is_unheard),
     )
     node = Node(
         config=config,
@@ -282,14 +284,14 @@ def assemble(startup: Startup, life: NodeLife, network: Network, rng: random.Ran
         network=network,
         guard=guard,
         rates=rates,
-        lulls=lulls,
+        call_pauses=call_pauses,
         caller=Caller(
             network.host,
             hello=Hello(run=membership.run_id),
             run_key=membership.run_key,
             guard=guard,
             rates=rates,
-            lulls=lulls,
+            call_pauses=call_pauses,
         ),
         relay=Relay(
             network.host,
@@ -298,13 +300,13 @@ def assemble(startup: Startup, life: NodeLife, network: Network, rng: random.Ran
             rates=rates,
             relays=config.relay,
         ),
-        life=life,
+        lifecycle=lifecycle,
         rng=rng,
         services=ServiceGroup(rng),
         checkpoints=Checkpoints(config, membership.folder, membership.run_id),
-        pausing=PausingService(config, startup.effective.paths.state_dir, life),
+        pausing=PausingService(config, startup.effective.paths.state_dir, lifecycle),
         banning=banning,
-        guests=guests,
+        allowlist=allowlist,
         memory=MemoryLimit(memory_max_bytes(config)),
         descriptors_max=startup.descriptors_max,
         new_epoch=startup.new_epoch,
@@ -324,7 +326,7 @@ def _bytes_per_s(mbit_s: float | None) -> float | None:
 
 def _say_ready(node: Node, supervisor: Supervisor, *, aloud: bool) -> None:
     """Whoever waits for READY finds the invite printed already."""
-    node.life.started()
+    node.lifecycle.started()
     begins = node.membership.first or bool(node.config.run)
     if aloud and begins and not node.membership.run_key:
         invite = node.membership.invite(node.host.addresses())
@@ -359,7 +361,7 @@ async def _work(
             *node.network.services,
             node.pausing,
             node.banning,
-            node.guests,
+            node.allowlist,
             Joining(node),
             Names(node),
             Crediting(node),
@@ -375,22 +377,24 @@ async def _work(
             address = node.config.notices_address or ADDRESS
             services.start_soon(
                 node.services.keep_running,
-                Notices(cloud, node.life, address=address, guessed=node.config.notices == "auto"),
+                Notices(
+                    cloud, node.lifecycle, address=address, guessed=node.config.notices == "auto"
+                ),
             )
         services.start_soon(follow_amendments, node)
         starter = TrainingStarter(node, services, build)
         services.start_soon(node.services.keep_running, starter)
-        await node.life.drain_asked.wait()
-        if not node.life.starts_again:
-            supervisor.stopping(node.life.drain_s)
+        await node.lifecycle.drain_asked.wait()
+        if not node.lifecycle.starts_again:
+            supervisor.stopping(node.lifecycle.drain_s)
         began_s = trio.current_time()
-        await node.services.drain(node.life.drain_s, node.overtime.wait)
+        await node.services.drain(node.lifecycle.drain_s, node.overtime.wait)
         log.info("drained: after_s=%.2f", trio.current_time() - began_s)
         services.cancel_scope.cancel()
 
 
 async def watch_signals(
-    life: NodeLife,
+    lifecycle: NodeLifecycle,
     drain_s: float,
     wait: Callable[[float], Awaitable[None]] = trio.sleep,
     *,
@@ -412,27 +416,27 @@ async def watch_signals(
             task_status.started()
             async for number in received:
                 name = signal.Signals(number).name
-                if not life.drain_asked.is_set() or life.starts_again:
-                    life.drain(name, drain_s)
+                if not lifecycle.drain_asked.is_set() or lifecycle.starts_again:
+                    lifecycle.drain(name, drain_s)
                 elif number == signal.SIGHUP:
                     continue
                 elif signalled:
-                    life.leave(f"{name} again")
+                    lifecycle.leave(f"{name} again")
                 else:
                     log.info("%s: %g s are left", name, drain_s)
-                    nursery.start_soon(_leave_after, life, drain_s, name, wait)
+                    nursery.start_soon(_leave_after, lifecycle, drain_s, name, wait)
                 signalled = True
 
 
 async def _leave_after(
-    life: NodeLife, seconds: float, name: str, wait: Callable[[float], Awaitable[None]]
+    lifecycle: NodeLifecycle, seconds: float, name: str, wait: Callable[[float], Awaitable[None]]
 ) -> None:
     await wait(seconds)
-    life.leave(f"{name} {seconds:g} s ago")
+    lifecycle.leave(f"{name} {seconds:g} s ago")
 
 
-async def _cancel_when_leaving(life: NodeLife, scope: trio.CancelScope) -> None:
-    await life.leave_asked.wait()
+async def _cancel_when_leaving(lifecycle: NodeLifecycle, scope: trio.CancelScope) -> None:
+    await lifecycle.leave_asked.wait()
     scope.cancel()
 
 

@@ -71,7 +71,7 @@ class Gathering:
         is_shared = node.run.shares_steps and wanted.part in self._parts
         async with self._hashing:
             found = await trio.to_thread.run_sync(self._find, wanted) if is_shared else None
-            if found is None or node.guests.refuses(incoming.peer):
+            if found is None or node.allowlist.refuses(incoming.peer):
                 raise Refusal("not-here", "this node does not have that checkpoint")
             try:
                 digest = hashlib.sha256(

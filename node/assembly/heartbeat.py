@@ -41,7 +41,7 @@ async def watch_health(node: Node) -> None:
                 step=progress.step,
                 samples_trained=progress.samples_trained,
                 complete=progress.steps is not None and progress.step == progress.steps,
-                leaving=not node.life.takes_work,
+                leaving=not node.lifecycle.takes_work,
                 resting=progress.resting,
                 computing=is_loading
                 or (node.long_task() is not None and node.stalled_seconds() < GRACE_S),

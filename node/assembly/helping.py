@@ -62,7 +62,7 @@ class Helper:
         if node.membership.first:
             self._begun.unlink(missing_ok=True)
         task_status.started()
-        node.life.has_state(node.run.mode, "helper: neither hosts nor trains")
+        node.lifecycle.has_state(node.run.mode, "helper: neither hosts nor trains")
         while True:
             waited = not self.beginning.begun
             peers = await node.host.peers()

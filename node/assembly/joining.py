@@ -29,7 +29,7 @@ from murmura.protocols.founding import Founding, founder_of, founding
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import InviteError, check_address
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.ports import DirectoryRecord, PeerUnreachableError
 from murmura.protocols.run import UnknownRunError
 from murmura.protocols.run.public import (
@@ -93,7 +93,7 @@ class Joining:
         task_status.started()
         node = self._node
         if node.membership.first:
-            node.life.joined("first node of a new swarm")
+            node.lifecycle.joined("first node of a new swarm")
         if node.membership.first or founder_of(node.membership.named) != node.peer_id:
             node.founding_known.set()
         elif node.membership.was_with_others:
@@ -150,7 +150,7 @@ class Joining:
                 return
             failures += 1
             with trio.move_on_after(backoff_s(failures, node.rng)):
-                await node.life.redial.wait()
+                await node.lifecycle.redial.wait()
 
     def _decide_founding(self) -> None:
         """After a round of dialling: begin the run, or leave that to others, or ask again."""
@@ -166,7 +166,7 @@ class Joining:
             return
         if decision is Founding.BEGIN:
             membership.first = True
-            node.life.joined("starting the run: none of the known peers is in it")
+            node.lifecycle.joined("starting the run: none of the known peers is in it")
         node.founding_known.set()
 
     async def _dial_all(self) -> bool:
@@ -179,11 +179,11 @@ class Joining:
             for address in node.membership.targets(node.peer_id):
                 nursery.start_soon(self._dial, address, limiter)
             for peer in (await node.host.peers())[:GREETED_MAX]:
-                nursery.start_soon(self._greet_guest, peer, limiter)
-        return node.run_known.is_set() and node.life.snapshot.state in (
-            LifeState.SYNCING,
-            LifeState.SERVING,
-            LifeState.PAUSED,
+                nursery.start_soon(self._greet_incoming, peer, limiter)
+        return node.run_known.is_set() and node.lifecycle.snapshot.state in (
+            LifecycleState.SYNCING,
+            LifecycleState.SERVING,
+            LifecycleState.PAUSED,
         )
 
     async def _dial(self, address: str, limiter: trio.CapacityLimiter) -> None:
@@ -206,7 +206,7 @@ class Joining:
                 self._note(address, "")
                 self._node.membership.remember(address)
 
-    async def _greet_guest(self, peer: PeerID, limiter: trio.CapacityLimiter) -> None:
+    async def _greet_incoming(self, peer: PeerID, limiter: trio.CapacityLimiter) -> None:
         """Greet a peer that is connected already. It may be in another run, or none: then nothing is gained."""
         async with limiter:
             with suppress(*CALL_FAILURES):
@@ -233,12 +233,12 @@ class Joining:
             except UnknownRunError as error:
                 hint = "install the version of Murmura that the other members use"
                 node.fatal = ConfigError(error.reason, hint)
-                node.life.leave("this version of Murmura does not support the run")
+                node.lifecycle.leave("this version of Murmura does not support the run")
                 raise
             node.run_known.set()
         node.network.peer_connected()
-        node.life.joined(f"peer {peer.short} answered")
-        node.life.peers_counted(len(await node.host.peers()))
+        node.lifecycle.joined(f"peer {peer.short} answered")
+        node.lifecycle.peers_counted(len(await node.host.peers()))
 
     async def _ask_for_run(self, peer: PeerID) -> RunReply:
         request = encode(RunRequest())
@@ -248,35 +248,37 @@ class Joining:
 
     async def _count_peers(self) -> None:
         """Report how many connections there are, for the isolation clock."""
-        node, life = self._node, self._node.life
+        node, lifecycle = self._node, self._node.lifecycle
         met: set[PeerID] = set()
         while True:
             connected = set(await node.host.peers())
             count = len(connected)
-            life.peers_counted(count)
+            lifecycle.peers_counted(count)
             is_new = bool(connected - met)
             if is_new and self._members_known < MEMBERS_TO_REMEMBER:
                 node.duplicate.look_now.set()  # the directory says where to find again who has come
             met = connected
-            state = life.snapshot.state
-            if (count and state is LifeState.ISOLATED) or (is_new and state is LifeState.JOINING):
-                life.redial.set()  # somebody has found us
+            state = lifecycle.snapshot.state
+            if (count and state is LifecycleState.ISOLATED) or (
+                is_new and state is LifecycleState.JOINING
+            ):
+                lifecycle.redial.set()  # somebody has found us
             await trio.sleep(COUNT_EVERY_S if count else COUNT_ALONE_S)
 
     async def _redial_when_asked(self) -> None:
         """Isolation asks for it once; go on with backoff, or when a peer has come, until somebody is there again."""
-        life = self._node.life
+        lifecycle = self._node.lifecycle
         failures = 0
         while True:
-            await life.redial.wait()
-            life.redial = trio.Event()
+            await lifecycle.redial.wait()
+            lifecycle.redial = trio.Event()
             if await self._dial_all():
                 failures = 0
-            elif life.snapshot.state is LifeState.ISOLATED:
+            elif lifecycle.snapshot.state is LifecycleState.ISOLATED:
                 failures += 1
                 with trio.move_on_after(backoff_s(failures, self._node.rng)):
-                    await life.redial.wait()
-                life.redial.set()
+                    await lifecycle.redial.wait()
+                lifecycle.redial.set()
 
     async def _refresh_members(self) -> None:
         """Announce ourselves, and get to know the others. The directory renews the announcement by itself."""
@@ -324,7 +326,7 @@ class Joining:
             duplicate = judge(node.start, member.start, issued_s=record.issued_s)
             if duplicate is Duplicate.STAYS:
                 node.fatal = IdentityTakenError(node.peer_id, node.paths.identity)
-                node.life.leave("another node runs with this identity")
+                node.lifecycle.leave("another node runs with this identity")
             elif duplicate is Duplicate.GOES:
                 if node.duplicate.problem is None:
                     log.error("a newer node has the same identity")
@@ -339,7 +341,7 @@ class Joining:
         limiter = trio.CapacityLimiter(DIALS_AT_ONCE)
         known_to = node.introductions.known_to(connected)
         strangers = [r for r in records if r.peer not in connected and r.peer != node.peer_id]
-        guests = [r.peer for r in records if r.peer in connected - known_to]
+        incoming = [r.peer for r in records if r.peer in connected - known_to]
         room = max(0, MEMBERS_DIALLED_MAX - len(connected))
         async with trio.open_nursery() as nursery:
             for record in strangers[:room]:
@@ -349,7 +351,7 @@ class Joining:
                     )
                     node.network.remember(record.peer, ways)
                     nursery.start_soon(self._dial, way_to(addresses), limiter)
-            for peer in guests[:GREETED_MAX]:
+            for peer in incoming[:GREETED_MAX]:
                 nursery.start_soon(self._introduce, peer, limiter)
 
     async def _introduce(self, peer: PeerID, limiter: trio.CapacityLimiter) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from murmura.node.assembly.node import Node
 from murmura.node.host.config import NodeConfig
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 
 TASK_S_MAX: Final = NodeConfig().stall_timeout_s
 """The default limit for a compute task without progress."""
@@ -30,8 +30,8 @@ def alive_problem(node: Node) -> str:
 
 def started_problem(node: Node) -> str:
     """Return why the node has not started yet, or nothing. Started is what systemd is told as READY."""
-    snapshot = node.life.snapshot
-    return snapshot.reason if snapshot.state is LifeState.STARTING else ""
+    snapshot = node.lifecycle.snapshot
+    return snapshot.reason if snapshot.state is LifecycleState.STARTING else ""
 
 
 def ready_problem(node: Node) -> str:
@@ -40,10 +40,10 @@ def ready_problem(node: Node) -> str:
     One that has its peers and has waited with them for long, say for a majority, has done all that a single node can.
     """
     problem = alive_problem(node)
-    snapshot = node.life.snapshot
-    if problem or snapshot.state is LifeState.SERVING:
+    snapshot = node.lifecycle.snapshot
+    if problem or snapshot.state is LifecycleState.SERVING:
         return problem
-    waits = snapshot.state is LifeState.SYNCING and node.progress().waiting_for is not None
-    if waits and node.life.since_seconds > WAITS_S:
+    waits = snapshot.state is LifecycleState.SYNCING and node.progress().waiting_for is not None
+    if waits and node.lifecycle.since_seconds > WAITS_S:
         return ""
     return f"{snapshot.state}: {snapshot.reason}"

@@ -18,16 +18,16 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.lag import LagMeter
 from murmura.node.host.limits import MemoryLimit, Usage
 from murmura.node.host.paths import Paths
-from murmura.node.life.duplicate import DuplicateWatch
-from murmura.node.life.introductions import Introductions
-from murmura.node.life.overtime import Overtime
-from murmura.node.life.pausing import PausingService
-from murmura.node.life.state import NodeLife
+from murmura.node.lifecycle.duplicate import DuplicateWatch
+from murmura.node.lifecycle.introductions import Introductions
+from murmura.node.lifecycle.overtime import Overtime
+from murmura.node.lifecycle.pausing import PausingService
+from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.p2pd.relay import Relay
 from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
+from murmura.node.security.allowlist import Allowlist
 from murmura.node.security.banning import Banning
-from murmura.node.security.guests import Guests
 from murmura.node.services import Computes, ServiceGroup, Trains
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.contributions.report import Report
@@ -37,7 +37,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Directory, Host, Signer
 from murmura.protocols.reach import Reach, Way
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls.lulls import Lulls
+from murmura.swarm.calls.pauses import CallPauses
 from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.hosting.progress import Activity, TaskProgress
 from murmura.swarm.mode import Progress
@@ -82,16 +82,16 @@ class Node:
     """One for all services, so that its bounds hold over them together."""
     rates: Rates
     """The volunteer's bounds on traffic; every Caller and Service of this node gets it."""
-    lulls: Lulls
+    call_pauses: CallPauses
     """Of the calls to single peers, while the connection to one is replaced; every Caller gets it."""
-    life: NodeLife
+    lifecycle: NodeLifecycle
     rng: random.Random
     services: ServiceGroup
     checkpoints: Checkpoints
     pausing: PausingService
     banning: Banning
     """Whom this node does not hear."""
-    guests: Guests
+    allowlist: Allowlist
     """Whom it hears, in a run that is for certain people."""
     memory: MemoryLimit
     descriptors_max: int
@@ -206,6 +206,6 @@ class Node:
 
     def refuses_work(self) -> str | None:
         """Why this node takes no new work just now, or None. Services answer "busy" or "draining" with it."""
-        if not self.life.takes_work:
+        if not self.lifecycle.takes_work:
             return "this node is leaving"
         return self.memory.reason

@@ -72,12 +72,12 @@ async def serve_public(node: Node, punching: Punching) -> None:
 def public_status(node: Node) -> PublicStatus:
     """Return what a stranger may see of a public run, and the invited of a private one. O(1): anybody may ask."""
     spec = node.membership.spec
-    snapshot = node.life.snapshot
+    snapshot = node.lifecycle.snapshot
     progress = node.progress()
     return PublicStatus(
         software=SOFTWARE_VERSION,
         state=snapshot.state.value,
-        state_seconds=round(node.life.since_seconds, 1),
+        state_seconds=round(node.lifecycle.since_seconds, 1),
         run=node.membership.run_id if spec else None,
         run_name=spec.name if spec else None,
         mode=spec.mode if spec else None,

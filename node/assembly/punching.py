@@ -106,7 +106,7 @@ class Punching:
 
     async def try_again(self, peer: PeerID) -> None:
         """Replace a connection through others by a direct one, between two calls; back through others if it fails."""
-        async with self._node.lulls.lull(peer, QUIET_S) as quiet:
+        async with self._node.call_pauses.pause(peer, QUIET_S) as quiet:
             if quiet and (addresses := await self.introduce(peer, again=True)):
                 await self._punch(peer, addresses, relays=True)
 
@@ -156,7 +156,7 @@ class Punching:
                 task_status.started(True)
                 await self._punch(request.peer, request.addresses, relays=False)
                 return
-            async with self._node.lulls.lull(request.peer, QUIET_S) as quiet:
+            async with self._node.call_pauses.pause(request.peer, QUIET_S) as quiet:
                 task_status.started(quiet)
                 if quiet:
                     await self._punch(request.peer, request.addresses, relays=False)

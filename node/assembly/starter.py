@@ -35,7 +35,7 @@ class TrainingStarter:
         await node.run_known.wait()
         await node.pausing.may_train.wait()
         node.pausing.training_begun = True
-        node.life.needs_state(node.run.mode, "loading torch")
+        node.lifecycle.needs_state(node.run.mode, "loading torch")
         leave_deleted_folder(node.paths.state_dir)
         # In a thread: importing torch takes seconds. A node asked to leave meanwhile does not wait for it.
         services = await trio.to_thread.run_sync(
@@ -45,7 +45,7 @@ class TrainingStarter:
         for service in services:
             self._nursery.start_soon(node.services.keep_running, service)
         if not services:
-            node.life.has_state(node.run.mode, "nothing to host")
+            node.lifecycle.has_state(node.run.mode, "nothing to host")
 
     async def drain(self, deadline_s: float) -> None:
         """Nothing is held here."""

@@ -18,7 +18,7 @@ from murmura.node.assembly.liveness import alive_problem
 from murmura.node.assembly.node import Node
 from murmura.node.host.limits import descriptors_open
 from murmura.node.host.logs import utc_text
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.shown import counted
 from murmura.swarm.mode import Progress
@@ -32,7 +32,7 @@ JOINING_IS_FINE_S: Final = 60.0
 def build_status(node: Node, *, now_unix_s: float) -> dict[str, Any]:
     """Return the whole status of a running node."""
     problems = unhealthy_reasons(node)
-    alone_s = node.life.alone_seconds
+    alone_s = node.lifecycle.alone_seconds
     return {
         "schema_version": SCHEMA_VERSION,
         "time": utc_text(now_unix_s),
@@ -48,11 +48,11 @@ def build_status(node: Node, *, now_unix_s: float) -> dict[str, Any]:
             "addresses": list(node.host.addresses()),
             "state_dir": str(node.paths.state_dir),
         },
-        "life": _life(node, now_unix_s),
+        "life": _lifecycle(node, now_unix_s),
         "run": _run(node),
         "computing": _computing(node),
         "network": {
-            "peers": node.life.snapshot.peers,
+            "peers": node.lifecycle.snapshot.peers,
             "names": {str(peer): name for peer, name in node.names.items()},
             "alone_since": None if alone_s is None else utc_text(now_unix_s - alone_s),
             "transport": node.network.transport_status(),
@@ -94,7 +94,7 @@ def unhealthy_reasons(node: Node) -> list[str]:
             node.duplicate.problem,
             node.checkpoints.problem,
             node.banning.problem,
-            node.guests.problem,
+            node.allowlist.problem,
             amendments.problem if amendments else None,
         )
         if reason
@@ -110,28 +110,28 @@ def unhealthy_reasons(node: Node) -> list[str]:
 
 
 def _peers_problem(node: Node) -> str | None:
-    state = node.life.snapshot.state
-    if state is LifeState.ISOLATED:
-        return f"isolated: {_company(node)}; see services.joining.dialled"
-    if state is LifeState.JOINING and node.life.since_seconds > JOINING_IS_FINE_S:
-        return f"joining for {node.life.since_seconds:.0f} s; see services.joining.dialled"
+    state = node.lifecycle.snapshot.state
+    if state is LifecycleState.ISOLATED:
+        return f"isolated: {_peers_text(node)}; see services.joining.dialled"
+    if state is LifecycleState.JOINING and node.lifecycle.since_seconds > JOINING_IS_FINE_S:
+        return f"joining for {node.lifecycle.since_seconds:.0f} s; see services.joining.dialled"
     return None
 
 
 def one_line(node: Node) -> str:
     """Summarize for the heartbeat and for `systemctl status`."""
-    snapshot = node.life.snapshot
+    snapshot = node.lifecycle.snapshot
     problems = unhealthy_reasons(node)
     unhealthy = f"; unhealthy: {'; '.join(problems)}" if problems else ""
     training = "".join(f", {fact}" for fact in _training_facts(node.progress()))
-    return f"{snapshot.state} ({snapshot.reason}), {_company(node)}{training}{unhealthy}"
+    return f"{snapshot.state} ({snapshot.reason}), {_peers_text(node)}{training}{unhealthy}"
 
 
-def _company(node: Node) -> str:
+def _peers_text(node: Node) -> str:
     """Say how many peers there are, or since when there is none."""
-    alone_s = node.life.alone_seconds
+    alone_s = node.lifecycle.alone_seconds
     if alone_s is None:
-        return counted(node.life.snapshot.peers, "peer")
+        return counted(node.lifecycle.snapshot.peers, "peer")
     return f"alone since {utc_text(node.clock.unix_s() - alone_s)}"
 
 
@@ -147,9 +147,9 @@ def _training_facts(progress: Progress) -> Iterator[str]:
         yield f"{progress.samples_per_second:.4g} samples/s"
 
 
-def _life(node: Node, now_unix_s: float) -> dict[str, Any]:
-    snapshot = node.life.snapshot
-    since_seconds = node.life.since_seconds
+def _lifecycle(node: Node, now_unix_s: float) -> dict[str, Any]:
+    snapshot = node.lifecycle.snapshot
+    since_seconds = node.lifecycle.since_seconds
     return {
         "state": snapshot.state.value,
         "reason": snapshot.reason,

@@ -26,7 +26,7 @@ class Surveying:
         self._caller = caller
 
     async def answer(self, incoming: Incoming) -> Answer:
-        if self._node.guests.refuses(incoming.peer):
+        if self._node.allowlist.refuses(incoming.peer):
             raise Refusal("not-here", "this node answers members only")
         return Answer(encode(self._own()))
 
@@ -51,7 +51,7 @@ class Surveying:
         )
 
     async def _ask_all(self, peers: Collection[PeerID], found: dict[PeerID, Standing]) -> None:
-        wanted = [p for p in peers if p not in found and not self._node.guests.refuses(p)]
+        wanted = [p for p in peers if p not in found and not self._node.allowlist.refuses(p)]
         async with trio.open_nursery() as nursery:
             for peer in wanted[: MEMBERS_MAX + 1 - len(found)]:
                 nursery.start_soon(self._ask, peer, found)

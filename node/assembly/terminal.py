@@ -17,7 +17,7 @@ from murmura.node.assembly.node import Node
 from murmura.node.host.config import Effective
 from murmura.node.run.join_command import JoinCommand, join_command
 from murmura.protocols.answers import answers_text
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.run import ChatsSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.shown import duration, shown
 from murmura.swarm.mode import Progress
@@ -133,8 +133,11 @@ async def show(node: Node) -> None:
     while True:
         await trio.sleep(pause_s)
         progress = node.progress()
-        is_preparing = node.life.snapshot.state in (LifeState.JOINING, LifeState.SYNCING)
-        if not (node.trains or is_preparing) or not node.life.takes_work:
+        is_preparing = node.lifecycle.snapshot.state in (
+            LifecycleState.JOINING,
+            LifecycleState.SYNCING,
+        )
+        if not (node.trains or is_preparing) or not node.lifecycle.takes_work:
             continue
         if progress.finished:
             usage = node.usage.cpu_seconds if node.usage is not None else None
@@ -147,7 +150,7 @@ async def show(node: Node) -> None:
         line = (
             progress_line(progress, node.pace.seconds_left)
             if begun
-            else f"not training yet: {shown(node.life.snapshot.reason)}"
+            else f"not training yet: {shown(node.lifecycle.snapshot.reason)}"
         )
         if (task := node.long_task()) is not None:
             line += f" · {task}"

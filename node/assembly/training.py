@@ -25,7 +25,7 @@ from murmura.node.host.heap import trim_above
 from murmura.node.host.identity import verify_signature
 from murmura.node.host.logs import NO_DISPLAY
 from murmura.node.modes import build_mode
-from murmura.node.run.file import check_wishes, options_of, refused_pattern
+from murmura.node.run.file import check_node_options, options_of, refused_pattern
 from murmura.node.run.file_places import (
     TEXT,
     remember_model_folder,
@@ -112,7 +112,7 @@ def build_services(node: Node) -> Iterable[Service]:
 
 def _files_of(node: Node, service: str) -> RunFiles:
     run = with_model_folder(node.run, node.config.model, node.membership.folder)
-    return RunFiles(node, run, told=partial(node.life.needs_state, service))
+    return RunFiles(node, run, told=partial(node.lifecycle.needs_state, service))
 
 
 def evidence_of(node: Node) -> EvidenceService:
@@ -124,7 +124,7 @@ def evidence_of(node: Node) -> EvidenceService:
         run_key=key,
         guard=node.guard,
         rates=node.rates,
-        lulls=node.lulls,
+        call_pauses=node.call_pauses,
     )
     return EvidenceService(
         node.host, caller, phase, key, node.rates, node.banning, owns_caller=True
@@ -146,13 +146,13 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         guard=node.guard,
         rates=node.rates,
         run_key=node.membership.run_key,
-        wishes=_options(node),
+        options=_options(node),
         founding=lambda: _founding(node),
         folder=node.membership.folder,
-        life=node.life,
+        lifecycle=node.lifecycle,
         refuses_work=node.refuses_work,
         rng=node.rng,
-        keeper=node.checkpoints,
+        checkpoints=node.checkpoints,
         unix_s=node.network.unix_s,
         is_relayed=node.is_relayed,
         members_known=len(set(map(check_address, node.membership.remembered)) - {node.peer_id}),
@@ -203,20 +203,20 @@ class TrainingService:
         node, mode = self._node, self._mode
         # One who joins learns only now what the run has to offer; it must not do another thing than was asked for.
         node_options = options_of(node.config)
-        check_wishes(node.run, node_options)
+        check_node_options(node.run, node_options)
         check_fits(node.run, node.config)
         if text_from_members(node.run, node_options, node.membership.folder) is None:
             self._refused = refused_pattern(node.run, node_options) or ""
         if self._refused:
             log.error("not training: %s", self._refused)
-            node.life.needs_state(self.name, "waiting for permission to read the run's text")
+            node.lifecycle.needs_state(self.name, "waiting for permission to read the run's text")
             task_status.started()
             task_status = trio.TASK_STATUS_IGNORED
             if not isinstance(node.run.data, TextSpec | OwnDataSpec):
                 await trio.sleep_forever()  # a classifier's shape depends on its data
             await self._files.end.wait()
             self._refused = ""
-        node.life.needs_state(self.name, "starting to train")
+        node.lifecycle.needs_state(self.name, "starting to train")
         async with (
             open_resources(
                 node.host,
@@ -224,13 +224,13 @@ class TrainingService:
                 run_key=node.membership.run_key,
                 guard=node.guard,
                 rates=node.rates,
-                lulls=node.lulls,
+                call_pauses=node.call_pauses,
                 limits=mode.limits,
                 threads=node.config.compute_threads,
                 nice=node.config.nice,
                 batch_max=mode.batch_max,
                 device=node.config.device,
-                room_bytes=room_for_activations(node.run, node.config),
+                spare_bytes=room_for_activations(node.run, node.config),
             ) as resources,
             trio.open_nursery() as nursery,
         ):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 
 _BY_ROLE: Final = {"helps": "helping", "standby": "on standby"}
 
@@ -16,7 +16,7 @@ def activity(state: str, facts: Mapping[str, Any], *, healthy: bool) -> str:
     Args:
       facts: the mode's section of the status.
     """
-    if state != LifeState.SERVING:
+    if state != LifecycleState.SERVING:
         return state
     if facts.get("finished"):
         return "finished"
@@ -30,4 +30,8 @@ def activity(state: str, facts: Mapping[str, Any], *, healthy: bool) -> str:
 def remote_activity(status: Mapping[str, Any]) -> str:
     """Return what another node does. Its public status does not say whether the run has finished."""
     state: str = status["state"]
-    return _BY_ROLE.get(status.get("role") or "", "active") if state == LifeState.SERVING else state
+    return (
+        _BY_ROLE.get(status.get("role") or "", "active")
+        if state == LifecycleState.SERVING
+        else state
+    )

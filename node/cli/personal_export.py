@@ -84,7 +84,7 @@ def _adapt(run: RunSpec, file: Path, folder: Path, config: NodeConfig) -> Person
     try:
         device, room = find_device(config.device), room_for_activations(run, config)
         return personalize(
-            run, load_file(file), folder, device=device, room_bytes=room, evaluated=show
+            run, load_file(file), folder, device=device, spare_bytes=room, evaluated=show
         )
     except (DataError, DeviceError) as error:
         raise NodeError(str(error)) from error

@@ -13,7 +13,7 @@ from murmura.node.cli.activity import activity
 from murmura.node.cli.contributions import contributions_text
 from murmura.node.modes import MODES
 from murmura.protocols.answers import Answers, answers_text
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import duration, shown_all
@@ -126,10 +126,10 @@ def samples_of(section: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]
 
 def state_of(report: Mapping[str, Any]) -> tuple[str, str]:
     """Return what the node does, and the text that follows that word."""
-    life = report["life"]
-    state = activity(life["state"], section_of(report), healthy=report["healthy"])
-    since = duration(life["since_seconds"])
-    if life["state"] != LifeState.SERVING:
+    lifecycle = report["life"]
+    state = activity(lifecycle["state"], section_of(report), healthy=report["healthy"])
+    since = duration(lifecycle["since_seconds"])
+    if lifecycle["state"] != LifecycleState.SERVING:
         return state, f" for {since}: {_reason(report)}"
     return state, f"; active for {since}"
 

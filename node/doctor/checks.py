@@ -36,7 +36,7 @@ from murmura.node.host.paths import Paths
 from murmura.node.p2pd.addresses import check_can_listen
 from murmura.node.p2pd.process import find_p2pd
 from murmura.node.run.disk import checkpoint_bytes
-from murmura.node.run.file import check_data, check_wishes, options_of
+from murmura.node.run.file import check_data, check_node_options, options_of
 from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
@@ -124,7 +124,7 @@ def _ports(config: NodeConfig) -> Iterator[Finding]:
 
 def _run(membership: Membership, config: NodeConfig) -> str:
     if membership.spec is not None:
-        check_wishes(membership.spec, options_of(config))
+        check_node_options(membership.spec, options_of(config))
     return f"{membership.run_id.short}, {'private' if membership.run_key else 'public'}"
 
 
@@ -134,7 +134,7 @@ def _of_run(spec: RunSpec | None, config: NodeConfig) -> Iterator[Finding]:
         yield Finding("data", True, "not known before the run is fetched")
         return
     room = memory_free_bytes(config)
-    yield _try("memory for the run", lambda: check_fits(spec, config, room_bytes=room))
+    yield _try("memory for the run", lambda: check_fits(spec, config, spare_bytes=room))
     yield _try("data", lambda: check_data(spec, options_of(config).data))
 
 

@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 from murmura.node.errors import ConfigError
+from murmura.node.host.coercion import coerced, corrected
 from murmura.node.host.container import cores_available
 from murmura.node.host.http_address import parse_address
-from murmura.node.host.meant import settled, written_right
 from murmura.node.host.paths import (
     Paths,
     default_config_file,
@@ -266,13 +266,13 @@ def load(
         values |= layer
         origins |= dict.fromkeys(layer, origin)
     try:
-        config = settled(values, partial(decode, NodeConfig))
+        config = coerced(values, partial(decode, NodeConfig))
     except SchemaError as error:
         key = error.path.partition("[")[0].partition(".")[0]
         origin = origins.get(key, "the settings")
         if file is not None and origin == _origin(file):
             origin = f"file {file.where(key)}"
-        line = written_right(error.path, values.get(key), error.problem)
+        line = corrected(error.path, values.get(key), error.problem)
         raise ConfigError(
             f"{origin}: {error}",
             f"write {line}" if line else "`murmura config show` lists every key and its value",

@@ -141,11 +141,11 @@ def _check_drives(file: TomlFile) -> None:
 def _explained(path: Path, line: str, number: int, error: Exception) -> ConfigError:
     problem = _PLACE.sub("", str(error))
     problem = next((said for start, said in _SAID.items() if problem.startswith(start)), problem)
-    reason, meant = correction(line)
-    if not meant:
+    reason, corrections = correction(line)
+    if not corrections:
         return ConfigError(f"{path} is not valid TOML: line {number}: {problem}")
-    hint = "" if _SECRET in line else "write " + ", or ".join(meant)
-    if meant == ["#"]:
+    hint = "" if _SECRET in line else "write " + ", or ".join(corrections)
+    if corrections == ["#"]:
         hint = "remove this line"
     return ConfigError(f"{path} is not valid TOML: line {number}: {reason}", hint)
 

@@ -17,7 +17,7 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from murmura.node.modes import MODES
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode_info import Metric
 from murmura.swarm.units import Unit
 
@@ -146,7 +146,7 @@ def families(status: Status) -> Iterator[Family]:
         },
     )
     state = GaugeMetricFamily("murmura_state", "1 for the node's current state.", labels=["state"])
-    for name in LifeState:
+    for name in LifecycleState:
         state.add_metric([name.value], float(status["life"]["state"] == name.value))
     yield state
     yield from _figures(_NODE, status)

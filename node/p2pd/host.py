@@ -99,7 +99,7 @@ class P2pdHost:
         self._look_again = trio.Event()
         self._restart_hooks: list[Callable[[], Awaitable[None]]] = []
         self._outbound_streams: weakref.WeakSet[P2pdStream] = weakref.WeakSet()
-        self._anew = False
+        self._restart_wanted = False
         """p2pd ends because it is to be started with other options."""
         self.restarts = 0
 
@@ -271,7 +271,7 @@ class P2pdHost:
             self._options = dataclasses.replace(
                 self._options, listen=[*self._options.listen, *more]
             )
-            self._anew = True
+            self._restart_wanted = True
             self._process.kill()
 
     async def open_stream(self, peer: PeerID, protocol: str) -> Stream:
@@ -367,8 +367,8 @@ class P2pdHost:
             finally:
                 self._go_down()
             self.restarts += 1
-            if self._anew:
-                self._anew = False
+            if self._restart_wanted:
+                self._restart_wanted = False
                 continue
             if trio.current_time() - began_s > STEADY_S:
                 pause_s = BACKOFF_FIRST_S

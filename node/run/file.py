@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError, NodeError, file_error
+from murmura.node.host.coercion import coerced
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.container import memory_limit_bytes
-from murmura.node.host.meant import settled
 from murmura.node.host.paths import KEPT_RUN, Paths
 from murmura.node.host.toml_file import read_toml_file
 from murmura.node.modes import info_of
@@ -98,7 +98,7 @@ def _checked(
         if isinstance(found := data.get(table), dict) and key in found:
             raise ConfigError(f"{where(old)}: {old}: is now {now}", "see `murmura help run-file`")
     try:
-        run = settled(data, run_specs.run_from_plain)
+        run = coerced(data, run_specs.run_from_plain)
     except SchemaError as error:
         raise explained(error, data, where, folder) from error
     before = _as_read_before(run, data)
@@ -126,7 +126,7 @@ def _as_read_before(run: RunSpec, data: dict[str, Any]) -> RunSpec:
     return dataclasses.replace(run, optimizer=optimizer)
 
 
-def doubts(run: RunSpec) -> list[str]:
+def warnings_about(run: RunSpec) -> list[str]:
     """Say what is allowed in a run, and hardly meant."""
     rates, steps = run.optimizer, run.training.steps
     found = ineffective_settings(run)
@@ -221,7 +221,7 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     )
 
 
-def check_wishes(spec: RunSpec, node_options: NodeOptions) -> None:
+def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
     """Raise ConfigError if this node cannot take part as asked, e.g. with an unknown `--stage`."""
     if not (node_options.host or node_options.train):
         return  # a helper takes no part in the mode
@@ -231,7 +231,7 @@ def check_wishes(spec: RunSpec, node_options: NodeOptions) -> None:
             f"the mode {spec.mode} runs only on the CPU", "use `murmura run --device cpu`"
         )
     try:
-        info.check_wishes(spec, node_options)
+        info.check_node_options(spec, node_options)
     except ValueError as error:
         raise ConfigError(str(error), "omit the flag to let the node choose") from error
     except DataError as error:

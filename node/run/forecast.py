@@ -117,14 +117,14 @@ def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
     ]
 
 
-def check_fits(spec: RunSpec, config: NodeConfig, *, room_bytes: int | None = None) -> str:
+def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = None) -> str:
     """Say what the run takes here. Raises ConfigError if this machine can hold no part of it.
 
     Args:
-      room_bytes: of the host; None takes all memory that this node may ever have.
+      spare_bytes: of the host; None takes all memory that this node may ever have.
     """
     parts = _candidates(spec, config)
-    machine = _machine(config, room_bytes)
+    machine = _machine(config, spare_bytes)
     if not parts:
         _check_batch(spec, config, machine)
         return "nothing to forecast"

@@ -21,7 +21,7 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import Paths, make_private_dir
 from murmura.node.modes import info_of
-from murmura.node.run.file import doubts, known_here, read_run_file
+from murmura.node.run.file import known_here, read_run_file, warnings_about
 from murmura.node.run.file_places import with_model_folder
 from murmura.protocols.addresses import is_public
 from murmura.protocols.errors import RemoteProtocolError
@@ -174,8 +174,8 @@ def resolve(
     spec = run
     if spec is None and config.run:
         spec = read_run_file(Path(config.run).expanduser(), known=known_here(config, paths))
-        for doubt in doubts(spec):
-            log.warning("run file: %s", doubt)
+        for warning in warnings_about(spec):
+            log.warning("run file: %s", warning)
     if spec is None and invite is None:
         raise ConfigError(
             "no run to take part in",

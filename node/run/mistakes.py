@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError
-from murmura.node.host.meant import value_at, written_right
+from murmura.node.host.coercion import corrected, value_at
 from murmura.protocols.run import DocumentsSpec, RunSpec, TextSpec
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.schema import SchemaError, decode
@@ -51,7 +51,7 @@ def explained(
         return ConfigError(f"{where('data')}: {error}", _hash_line(data["data"], folder))
     if error.problem == _MISSING and error.path == "data":
         return ConfigError(f"{where('')}: {error}", "`murmura config data PATH` prints that table")
-    line = written_right(error.path, value_at(data, error.path), error.problem)
+    line = corrected(error.path, value_at(data, error.path), error.problem)
     hint = f"write {line}" if line else error.hint or _SEE_HELP
     return ConfigError(f"{where(error.path)}: {error}", hint)
 

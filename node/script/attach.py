@@ -345,7 +345,7 @@ class Attachment:
             if self.is_here:
                 self.status()
                 if self._mode is not None:
-                    self._line.ended(self._mode.company)
+                    self._line.ended(self._mode.group_status)
                 self._learner.is_idle = True
                 self.is_here = False
                 try:
@@ -354,9 +354,9 @@ class Attachment:
                     log.warning("the node had already stopped: %s", error)
 
     @property
-    def has_company(self) -> bool:
+    def has_peers(self) -> bool:
         """Whether this peer is in the run with at least one other peer."""
-        return self.is_here and self._mode is not None and self._mode.company.friends > 0
+        return self.is_here and self._mode is not None and self._mode.group_status.peers > 0
 
     # --- after each step, in the script's thread ---
 
@@ -375,7 +375,7 @@ class Attachment:
             self._thread.batch_done()
             self._until_batch()
             if self._mode is not None:
-                self._line.stepped(self._mode.company)
+                self._line.stepped(self._mode.group_status)
         else:
             self._learner.trained += (
                 1  # loops that wait for the last step end without a network, too
@@ -414,7 +414,7 @@ def _opened(
     run = None if invite else attached_run(name, spec, strategy, steps=steps)
     run = run and replace(run, security=SecuritySpec(owner_key=owner_key))
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))
-    if former is not None and former.has_company:  # a cell that is run again goes on with them
+    if former is not None and former.has_peers:  # a cell that is run again goes on with them
         run, invite = None, former.invite
     return join(invite, run=run, listen=listen, state_dir=state_dir).open()
 

@@ -87,7 +87,7 @@ class Swarm:
         if self._node is not None and self._thread.is_alive():
             reason = "the script is done" if error is None else f"the script ended: {kind}"
             with suppress(trio.RunFinishedError):  # it has just ended by itself
-                self.in_trio(self._node.life.drain, reason, LEAVE_S / 2)
+                self.in_trio(self._node.lifecycle.drain, reason, LEAVE_S / 2)
         self._close()
         if error is None and self._failure is not None:
             raise self._failure

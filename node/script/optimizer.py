@@ -37,7 +37,7 @@ from murmura.swarm.script.attached import ScriptLearner
 from murmura.swarm.script.consistency import ConsistencyMonitor
 from murmura.swarm.script.thread import (
     WITHOUT_END,
-    Company,
+    GroupStatus,
     NetworkEndedError,
     ScriptThread,
     VectorLearner,
@@ -55,7 +55,7 @@ class ScriptMode(Mode, Protocol):
     """A mode whose model a script trains."""
 
     @property
-    def company(self) -> Company: ...
+    def group_status(self) -> GroupStatus: ...
 
     @property
     def step(self) -> int: ...

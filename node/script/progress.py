@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 from murmura.protocols.shown import counted
-from murmura.swarm.script.thread import Company
+from murmura.swarm.script.thread import GroupStatus
 
 _EVERY_S: Final = 60.0
 """Between two lines while nobody comes or goes."""
@@ -17,39 +17,39 @@ class ProgressLine:
     """Says something when a person would want to know, and is quiet otherwise."""
 
     def __init__(self) -> None:
-        self._friends = 0
+        self._peers = 0
         self._said_s = time.monotonic()
         self._has_met = False
 
-    def stepped(self, company: Company) -> None:
+    def stepped(self, group_status: GroupStatus) -> None:
         """Called after each step."""
-        self._has_met = self._has_met or company.friends > 0
+        self._has_met = self._has_met or group_status.peers > 0
         now_s = time.monotonic()
-        if company.friends == self._friends and now_s < self._said_s + _EVERY_S:
+        if group_status.peers == self._peers and now_s < self._said_s + _EVERY_S:
             return
-        self._friends, self._said_s = company.friends, now_s
+        self._peers, self._said_s = group_status.peers, now_s
         when = (
-            f"the next average is after {company.steps_to_average} more steps"
-            if company.steps_to_average is not None
+            f"the next average is after {group_status.steps_to_average} more steps"
+            if group_status.steps_to_average is not None
             else "averaging is asynchronous"
         )
         _say(
-            f"{counted(company.friends, 'peer')} connected, {when}"
-            if company.friends
+            f"{counted(group_status.peers, 'peer')} connected, {when}"
+            if group_status.peers
             else "no other peers"
         )
 
-    def ended(self, company: Company) -> None:
+    def ended(self, group_status: GroupStatus) -> None:
         """Called when the script has left."""
         if not self._has_met:
             _say("no other peer took part: this model was trained alone")
-        elif company.own_steps:
+        elif group_status.own_steps:
             _say(
-                f"left; our last {company.own_steps} steps were not averaged into the peers' models"
+                f"left; our last {group_status.own_steps} steps were not averaged into the peers' models"
             )
-        elif company.shared_with:
+        elif group_status.shared_with:
             _say(
-                f"left with the model that {counted(company.shared_with, 'peer')} had in the last average"
+                f"left with the model that {counted(group_status.shared_with, 'peer')} had in the last average"
             )
 
 

@@ -6,13 +6,13 @@ import re
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
-from murmura.protocols.guests import GUESTS_MAX
+from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec, StartSpec
 from murmura.protocols.schema import Natural, Range, SchemaError, Size
 
 Digest = Annotated[bytes, Size(32, 32)]
-Peers = Annotated[tuple[PeerID, ...], Size(0, GUESTS_MAX)]
+Peers = Annotated[tuple[PeerID, ...], Size(0, ALLOWED_MAX)]
 _SHA256: Final = re.compile("[0-9a-f]{64}")
 CONTINUE: Final = "continue: "
 """Starts the signed summary of an amendment that keeps the members' state.

@@ -22,7 +22,6 @@ import statistics
 from dataclasses import dataclass, field, replace
 from typing import Final, assert_never
 
-from murmura.protocols.averaging.accounts import Account
 from murmura.protocols.averaging.contacts import Contacts, rank
 from murmura.protocols.averaging.events import (
     AveragingEvent,
@@ -36,7 +35,6 @@ from murmura.protocols.averaging.events import (
     RoundFinished,
     RoundWanted,
 )
-from murmura.protocols.averaging.meeting import Meetings
 from murmura.protocols.averaging.messages import (
     Agree,
     Alone,
@@ -56,8 +54,10 @@ from murmura.protocols.averaging.messages import (
     Trouble,
     round_id_of,
 )
-from murmura.protocols.averaging.quarrels import Quarrels
+from murmura.protocols.averaging.pair_failures import PairFailures
+from murmura.protocols.averaging.rendezvous import Rendezvous
 from murmura.protocols.averaging.round import Effects, Round
+from murmura.protocols.averaging.round_stats import Account
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.core import (
     Blame,
@@ -133,7 +133,7 @@ class Averaging:
         self._bandwidth_max = bandwidth_max
         self._spec = spec
         self.contacts = Contacts(own)
-        self._meetings = Meetings(own, spec, self.contacts, rng, passed=self._passed)
+        self._rendezvous = Rendezvous(own, spec, self.contacts, rng, passed=self._passed)
         self._wants: dict[str, _Want] = {}
         self._ended: dict[bytes, _Ended] = {}
         self._versions: dict[str, int] = {}
@@ -146,7 +146,7 @@ class Averaging:
         """The estimated duration, used until one has been measured."""
         self._ceiling_s: dict[str, float] = {}
         """By key: the longest timeout of an exchange."""
-        self._quarrels = Quarrels()
+        self._pair_failures = PairFailures()
         self._stated: dict[str, dict[PeerID, int]] = {}
         """By key: the versions that other peers have reported."""
         self._look_at_s = 0.0
@@ -155,7 +155,7 @@ class Averaging:
     @property
     def wake_at_s(self) -> float:
         """The time of the next Tick."""
-        times = [self._meetings.wake_at_s]
+        times = [self._rendezvous.wake_at_s]
         for want in self._wants.values():
             seeking = min(want.ask_at_s, want.answer_by_s, want.leave_by_s)
             times.append(want.round.wake_at_s if want.round is not None else seeking)
@@ -166,7 +166,7 @@ class Averaging:
     def held(self) -> int:
         """The number of stored entries that other peers can create."""
         stated = sum(len(versions) for versions in self._stated.values())
-        return self._meetings.held + len(self._ended) + stated + len(self._quarrels)
+        return self._rendezvous.held + len(self._ended) + stated + len(self._pair_failures)
 
     def knows(self, round_id: bytes) -> bool:
         """Tell whether this is a current or recently ended round of this peer."""
@@ -175,7 +175,7 @@ class Averaging:
     def expect(self, gathering: Gathering) -> None:
         """Wait for these peers only. Others may still join."""
         self.contacts.restrict(gathering.peers)
-        self._spec = self._meetings.spec = replace(
+        self._spec = self._rendezvous.spec = replace(
             self._spec, gather_floor_s=gathering.floor_s, gather_ceiling_s=gathering.ceiling_s
         )
 
@@ -338,7 +338,7 @@ class Averaging:
                 return self._receive_noted(now_s, peer, message)
             case Late():
                 self._state(message.key, peer, message.newest)
-                self._meetings.does_not_come(peer, message.key, message.version)
+                self._rendezvous.does_not_come(peer, message.key, message.version)
                 return self._sent_away(now_s, peer, message, "came too late")
             case Alone():
                 return self._sent_away(now_s, peer, message, "no other peer joined")
@@ -347,9 +347,9 @@ class Averaging:
             case Form():
                 return self._receive_form(now_s, peer, message)
             case Agree():
-                return [*self._meetings.agree(now_s, peer, message.round_id)]
+                return [*self._rendezvous.agree(now_s, peer, message.round_id)]
             case Decline():
-                return [*self._meetings.lose(now_s, peer, message.round_id)]
+                return [*self._rendezvous.lose(now_s, peer, message.round_id)]
             case Begin() | Have() | Trouble() | Prepare() | Promise() | Leaving():
                 round_ = self._round(message.round_id)
                 if round_ is None:  # it may have been forgotten, so the sender is not blamed
@@ -365,7 +365,7 @@ class Averaging:
         want = self._wanted(join.key, join.version)
         if want is not None and self._own not in want.asked:
             self._called_to(now_s, want, self._own)
-        return [*self._meetings.join(now_s, peer, join)]
+        return [*self._rendezvous.join(now_s, peer, join)]
 
     def _wanted(self, key: str, version: int) -> _Want | None:
         """Return the request for this round, unless it has a group already."""
@@ -449,12 +449,12 @@ class Averaging:
             want.formed_s = now_s
         want.round = Round(
             now_s, self._own, self._spec, form, peer, round_id,
-            limit_s=self._limit_s(form.key), apart=self._quarrels.apart,
+            limit_s=self._limit_s(form.key), apart=self._pair_failures.apart,
             refused=[m.peer for m in form.members if m.bandwidth > self._bandwidth_max],
         )  # fmt: skip
         spread_s = min(form.spread_s, self._spec.gather_ceiling_s)
         if peer != self._own:
-            self._meetings.learn_spread(form.key, spread_s)
+            self._rendezvous.learn_spread(form.key, spread_s)
         return want.round.agree()
 
     def _is_sound(self, form: Form) -> bool:
@@ -480,7 +480,7 @@ class Averaging:
 
     def _lose(self, now_s: float, peer: PeerID) -> Effects:
         self.contacts.down(now_s, peer)
-        effects: Effects = [*self._meetings.lose(now_s, peer)]
+        effects: Effects = [*self._rendezvous.lose(now_s, peer)]
         for want in list(self._wants.values()):
             if want.round is not None:
                 effects += want.round.lose(now_s, peer)
@@ -495,7 +495,7 @@ class Averaging:
         return self._go_to(now_s, want, self._place(now_s, want))
 
     def _tick(self, now_s: float) -> Effects:
-        effects: Effects = [*self._meetings.tick(now_s)]
+        effects: Effects = [*self._rendezvous.tick(now_s)]
         for want in list(self._wants.values()):
             if want.round is not None:
                 effects += want.round.tick(now_s)
@@ -533,7 +533,7 @@ class Averaging:
         )
         self._learn_usual(key, now_s - round_.entered_s)
         exchanged = [member.peer for member in round_.members_of(result.group)]
-        self._quarrels.learn(exchanged if self._own in exchanged else (), round_.troubled)
+        self._pair_failures.learn(exchanged if self._own in exchanged else (), round_.troubled)
         self._account(key).finished(now_s)
         done = RoundFinished(
             round_.round_id,
@@ -555,7 +555,7 @@ class Averaging:
             want.formed_s = 0.0
             want.place = round_.meeting
             return [*effects, *self._pass_over(now_s, want)]
-        self._quarrels.try_again()
+        self._pair_failures.try_again()
         key = want.join.key
         self._usual_s[key] = min(2 * self._limit_s(key) / _PATIENCE, self._ceiling_s[key])
         assert round_.given_up is not None

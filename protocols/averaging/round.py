@@ -26,7 +26,7 @@ Byzantine members:
   its signatures prove this.
 - If the hashes of a shard differ, its owner is accused and the exchange is repeated without it.
 - A false accuser costs attempts. It is left out itself if it is in dispute with several members,
-  or repeatedly with one (`quarrels`).
+  or repeatedly with one (`pair_failures`).
 - One that prepares attempts without starting them is followed twice, and can use up only some
   attempt numbers. It can delay a round, but not abort it.
 
@@ -103,7 +103,7 @@ class Round:
 
     Args:
       limit_s: the timeout of an exchange.
-      apart: peers to avoid in the first attempt (`quarrels`).
+      apart: peers to avoid in the first attempt (`pair_failures`).
       refused: peers to avoid in every attempt. Neither applies in a group of two.
     """
 

@@ -13,7 +13,7 @@ Rules:
 
 | state | work on the model | pushes | arrivals |
 |---|---|---|---|
-| starting (`Newcomer`) | none | none | taken |
+| starting (`Joiner`) | none | none | taken |
 | training | batches, snapshots, averages | yes | taken |
 | finished (all batches done) | none; its model can still be fetched | the last snapshot | refused |
 | leaving | ends the job it is in | those on their way end | refused |
@@ -65,9 +65,9 @@ from murmura.protocols.gossip.events import (
     TrainBatch,
 )
 from murmura.protocols.gossip.inbox import Inbox
+from murmura.protocols.gossip.joining import Joiner
 from murmura.protocols.gossip.messages import Leaving, PushAnswer, Verdict
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
-from murmura.protocols.gossip.newcomer import Newcomer
 from murmura.protocols.gossip.pushes import ModelLayout, PeerStatus, Pushes
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.topology import Topology
@@ -138,7 +138,7 @@ class Gossip:
         """Up to which version of the neighbourhood the inbox has followed."""
         self._pushes = Pushes(self.neighbourhood, layout)
         self._inbox = Inbox(self._parts)
-        self._newcomer: Newcomer | None = None
+        self._joiner: Joiner | None = None
         self._epoch = epoch
         self._sequence = 0
         """Of the newest snapshot. It never starts anew, so that it names one snapshot also to the shell."""
@@ -166,16 +166,16 @@ class Gossip:
         """When it wants its next Tick."""
         if self._left:
             return math.inf
-        newcomer = self._newcomer.wake_at_s if self._newcomer is not None else math.inf
+        joiner = self._joiner.wake_at_s if self._joiner is not None else math.inf
         if self._leave_by_s is not None:
             return self._leave_by_s
         owed = self._pushes.wake_at_s if self._may_push else math.inf
-        return min(self.neighbourhood.wake_at_s, newcomer, owed, self._job_due_s)
+        return min(self.neighbourhood.wake_at_s, joiner, owed, self._job_due_s)
 
     @property
     def _job_due_s(self) -> float:
         """When the next batch may begin, while nothing but the pace holds it up."""
-        idle = self._awaited is None and self._newcomer is None and not self.divergence.halted
+        idle = self._awaited is None and self._joiner is None and not self.divergence.halted
         return self._train_at_s if idle and not self.finished and self._may_begin() else math.inf
 
     @property
@@ -191,7 +191,7 @@ class Gossip:
     @property
     def offer(self) -> PeerStatus | None:
         """What can be fetched from us: the newest snapshot. None: nothing yet."""
-        return self.status if self._has_snapshot and self._newcomer is None else None
+        return self.status if self._has_snapshot and self._joiner is None else None
 
     @property
     def finished(self) -> bool:
@@ -206,7 +206,7 @@ class Gossip:
     @property
     def starting(self) -> bool:
         """Whether it has no first model yet."""
-        return self._newcomer is not None
+        return self._joiner is not None
 
     @property
     def waits_for_peers(self) -> int:
@@ -229,7 +229,7 @@ class Gossip:
         """Begin. Who founds the run, or has a model, trains at once; others look for a model first."""
         if self._has_model:
             return self._next_job(now_s)
-        self._newcomer = self._new_newcomer(now_s, insist=False)
+        self._joiner = self._new_joiner(now_s, insist=False)
         return []
 
     def handle(self, event: GossipEvent) -> Sequence[GossipEffect]:
@@ -272,8 +272,8 @@ class Gossip:
 
     # --- the first model ---
 
-    def _new_newcomer(self, now_s: float, *, insist: bool) -> Newcomer:
-        return Newcomer(
+    def _new_joiner(self, now_s: float, *, insist: bool) -> Joiner:
+        return Joiner(
             now_s,
             layout=self._layout.digest,
             averages_wanted=self._spec.independent_averages,
@@ -286,35 +286,35 @@ class Gossip:
     def _start_on(
         self, event: OfferAnswered | OfferFailed | ModelFetched | ModelFailed
     ) -> list[GossipEffect]:
-        newcomer = self._newcomer
-        if newcomer is None:
+        joiner = self._joiner
+        if joiner is None:
             return [DropModel(event.handle)] if isinstance(event, ModelFetched) else []
         neighbours = self.neighbourhood.current
         match event:
             case OfferAnswered(now_s, peer, offer):
-                effects = newcomer.answered(now_s, peer, offer, neighbours)
+                effects = joiner.answered(now_s, peer, offer, neighbours)
             case OfferFailed(now_s, peer) | ModelFailed(now_s, peer):
-                effects = newcomer.failed(now_s, peer, neighbours)
+                effects = joiner.failed(now_s, peer, neighbours)
             case ModelFetched():
-                effects = newcomer.fetched(event, neighbours)
+                effects = joiner.fetched(event, neighbours)
             case _:
                 assert_never(event)
         return [*effects, *self._started(event.now_s)]
 
     def _started(self, now_s: float) -> list[GossipEffect]:
         """Go on to train, once there is a model."""
-        newcomer = self._newcomer
-        if newcomer is None or not newcomer.done:
+        joiner = self._joiner
+        if joiner is None or not joiner.done:
             return []
-        self._newcomer = None
-        if newcomer.adopted is not None:
-            _, offer = newcomer.adopted
+        self._joiner = None
+        if joiner.adopted is not None:
+            _, offer = joiner.adopted
             self._new_epoch()
             self._averages = offer.averages
-            self._trained = max(self._trained, newcomer.trained)
+            self._trained = max(self._trained, joiner.trained)
             self._since_snapshot = int(self.finished)
         elif self._trained < self._trained_min:
-            self._newcomer = self._new_newcomer(now_s, insist=False)
+            self._joiner = self._new_joiner(now_s, insist=False)
         return self._next_job(now_s)
 
     def _new_epoch(self) -> None:
@@ -357,7 +357,7 @@ class Gossip:
                 self._new_epoch()
                 if self._rollbacks >= ROLLBACKS_MAX and self._leave_by_s is None:
                     self._rollbacks = 0
-                    self._newcomer = self._new_newcomer(now_s, insist=True)
+                    self._joiner = self._new_joiner(now_s, insist=True)
                     return self._rewired(now_s)
                 finite = True
             case _:
@@ -375,7 +375,7 @@ class Gossip:
         one and a half. That is why the average is of the model as it was pushed last, with the newest batches on top
         (`swarm.gossip.arithmetic.average_`); averaged themselves, they would count `own_share` in what is pushed.
         """
-        if self._awaited is not None or self._newcomer is not None:
+        if self._awaited is not None or self._joiner is not None:
             return []
         if self._leave_by_s is not None:
             return self._leave_when_idle()
@@ -478,7 +478,7 @@ class Gossip:
 
     @property
     def _may_push(self) -> bool:
-        return self._has_snapshot and self._leave_by_s is None and self._newcomer is None
+        return self._has_snapshot and self._leave_by_s is None and self._joiner is None
 
     def _rewired(self, now_s: float) -> list[GossipEffect]:
         """Follow a change of the neighbours: drop what is not theirs, push to the new ones, go on starting."""
@@ -489,8 +489,8 @@ class Gossip:
                 self.neighbourhood.current.keys(), self.neighbourhood.contacts
             )
             effects += [DropModel(handle) for handle in gone]
-        if self._newcomer is not None:
-            effects += self._newcomer.tick(now_s, self.neighbourhood.current)
+        if self._joiner is not None:
+            effects += self._joiner.tick(now_s, self.neighbourhood.current)
             effects += self._started(now_s)
         if not self._trained:
             effects += self._next_job(now_s)
@@ -502,7 +502,7 @@ class Gossip:
         if self._leave_by_s is not None:
             return []
         self._leave_by_s = now_s + _DRAIN_S
-        self._newcomer = None
+        self._joiner = None
         said: list[GossipEffect] = [Send(peer, Leaving()) for peer in self.neighbourhood.current]
         return [*said, *self._leave_when_idle()]
 

@@ -42,8 +42,8 @@ def _is_last(offer: SnapshotOffer, memory: Memory) -> bool:
     An expert that we began anew may have a lower generation than its lost predecessor. Such a copy
     counts once it has enough steps to be compared.
     """
-    is_anew = changes(offer.epoch) == 1 and next(reversed(memory.hosts)) == offer.epoch
-    return memory.is_newest(offer) or (is_anew and offer.version > LEAD_MIN)
+    is_restarted = changes(offer.epoch) == 1 and next(reversed(memory.hosts)) == offer.epoch
+    return memory.is_newest(offer) or (is_restarted and offer.version > LEAD_MIN)
 
 
 def _host_version(event: OffersFound, live: Sequence[HostRecord]) -> int | None:

@@ -39,11 +39,11 @@ class Store:
         if kept is not None and kept.root == offer.root:
             return "kept"
         named = HostRecord(offer.epoch, offer.host) in host_records[:1]
-        goes_on = kept is not None and (kept.host, kept.epoch) == (offer.host, offer.epoch)
-        if not named and (host_records or not goes_on):
+        continues = kept is not None and (kept.host, kept.epoch) == (offer.host, offer.epoch)
+        if not named and (host_records or not continues):
             return "overtaken"
         # Named in another generation, older or newer: the expert may have begun anew.
-        newer = kept is None or not goes_on or offer.version > kept.version
+        newer = kept is None or not continues or offer.version > kept.version
         return "fetch" if newer else "old"
 
     def put(self, uid: ExpertUID, offer: SnapshotOffer, host_records: Sequence[HostRecord]) -> bool:

@@ -7,8 +7,8 @@ from typing import Final
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.messages import Promise
-from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import Ballot, Record, View
 
 _RANKS: Final = 8
@@ -19,9 +19,9 @@ class Candidacy:
     """One member's attempts to become the leader for record n + 1. Each record has a new one."""
 
     __slots__ = (
+        "_detector",
         "_me",
         "_promises",
-        "_pulse",
         "_rng",
         "_round_seen",
         "_settings",
@@ -30,11 +30,11 @@ class Candidacy:
     )
 
     def __init__(
-        self, me: PeerID, settings: LedgerSettings, pulse: Pulse, rng: random.Random
+        self, me: PeerID, settings: LedgerSettings, detector: FailureDetector, rng: random.Random
     ) -> None:
         self._me = me
         self._settings = settings
-        self._pulse = pulse
+        self._detector = detector
         self._rng = rng
         self._round_seen = 0
         self._promises: dict[PeerID, Promise] = {}
@@ -61,7 +61,7 @@ class Candidacy:
 
     def is_due(self, now_s: float, leader: PeerID, view: View) -> bool:
         """Return whether to start an election: `leader` is suspected, and this member's delay has passed."""
-        if leader != self._me and not self._pulse.suspects(now_s, leader):
+        if leader != self._me and not self._detector.suspects(now_s, leader):
             self.stand_at_s = None
             return False
         if self.stand_at_s is None:
@@ -74,7 +74,7 @@ class Candidacy:
             member.peer
             for member in view.members
             if member.peer == self._me
-            or (member.peer != leader and not self._pulse.suspects(now_s, member.peer))
+            or (member.peer != leader and not self._detector.suspects(now_s, member.peer))
         ]
         turns = min(alive.index(self._me), _RANKS) + 0.1 * self._rng.random()
         return self._settings.heartbeat_s * turns

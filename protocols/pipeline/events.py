@@ -20,7 +20,7 @@ from murmura.protocols.pipeline.messages import Announcement
 from murmura.protocols.pipeline.progress import ProgressReport
 from murmura.protocols.pipeline.view import Ballot, Record, View
 
-FAREWELLS_MAX: Final = 64
+LAST_RECORDS_MAX: Final = 64
 """How many members a released node sends its last record to. It may be the only node that can, and they inform the rest."""
 
 

@@ -20,6 +20,7 @@ from typing import Final, TypeAlias
 from murmura.protocols.core import Blame, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import Effect, LedgerSettings
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.leases import Leases, first_generation
 from murmura.protocols.pipeline.membership import Membership
 from murmura.protocols.pipeline.messages import (
@@ -37,7 +38,6 @@ from murmura.protocols.pipeline.messages import (
     WorkWanted,
 )
 from murmura.protocols.pipeline.progress import ProgressReport
-from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.reducers import Reducers
 from murmura.protocols.pipeline.stalls import STALL_ROUND, StallClock
 from murmura.protocols.pipeline.view import (
@@ -77,26 +77,26 @@ class Leader:
     """The leader role of a member. It lasts as long as this peer leads, across records.
 
     Args:
-      pulse: The failure detector, shared with the member role.
+      detector: The failure detector, shared with the member role.
     """
 
-    def __init__(self, me: PeerID, settings: LedgerSettings, pulse: Pulse) -> None:
+    def __init__(self, me: PeerID, settings: LedgerSettings, detector: FailureDetector) -> None:
         self.me = me
         self.settings = settings
         self.ballot = Ballot(0, me)
         self.phase = Phase.ASSIGNING
         self.leases = Leases(0, generation=0, known=True, all_ids=0, grace_s=0.0)
         self.evaluated: dict[int, float] = {}
-        self._pulse = pulse
+        self._detector = detector
         self._pace = 1
         self._beat_at_s = -math.inf
         self._ungreeted: set[PeerID] = set()
         """The members admitted since the last tick. They expect the fast pace until a heartbeat announces the current one."""
-        self._trainers = Pulse(settings.silence_s, pulse.is_relayed)
+        self._trainers = FailureDetector(settings.silence_s, detector.is_relayed)
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
         self._digest = b""
-        self._members = Membership(me, settings, pulse)
+        self._members = Membership(me, settings, detector)
         self._reducers = Reducers(me, self._view, stages=settings.stages)
         self._stall = StallClock(settings)
         self._reduce_since_s = 0.0
@@ -149,7 +149,7 @@ class Leader:
             self._stall.member_left(now_s)
         self._ungreeted |= {m.peer for m in view.members if m.since == record.index} - {self.me}
         self._record, self._view, self._digest, self.ballot = record, view, digest, ballot
-        self._pulse.watch(now_s, (member.peer for member in view.members))
+        self._detector.watch(now_s, (member.peer for member in view.members))
         self._members.begin(now_s, record, fresh_step=fresh_step)
         if fresh_step:
             self._open_step(now_s, record.step + 1, elected=elected)
@@ -636,7 +636,7 @@ class Leader:
         ungreeted, self._ungreeted = self._ungreeted, set()
         if pace != self._pace:
             self._pace = pace
-            self._pulse.set_pace(now_s, pace)
+            self._detector.set_pace(now_s, pace)
             self._trainers.set_pace(now_s, pace)
         elif now_s < self._beat_at_s:
             return [Send(peer, self._heartbeat()) for peer in sorted(ungreeted) if pace > 1]

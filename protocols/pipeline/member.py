@@ -45,6 +45,7 @@ from murmura.protocols.pipeline.events import (
     StopWanted,
     TallyChanged,
 )
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.history import History
 from murmura.protocols.pipeline.leader import Leader, LeaderMessage
@@ -73,7 +74,6 @@ from murmura.protocols.pipeline.messages import (
     TallyReport,
     WorkWanted,
 )
-from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.reducing import Reducing
 from murmura.protocols.pipeline.sources import Sources
 from murmura.protocols.pipeline.succession import shape_verdict, successor_verdict
@@ -148,7 +148,7 @@ class Ledger:
         self.expelled: str | None = None
         self.waiting_because = ""
         self._rng = rng
-        self._pulse = Pulse(settings.silence_s, is_relayed)
+        self._detector = FailureDetector(settings.silence_s, is_relayed)
         self._history = History()
         self._digest = b""
         self._promised = Ballot(0, me)
@@ -160,7 +160,7 @@ class Ledger:
         """A Reduce that arrived before the record that it follows."""
         self._leads: set[PeerID] = set()
         """The leaders of this step, by a record or a followed ballot. Their leases are valid."""
-        self._sources = Sources(me, settings, self._pulse, rng, now_s=now_s)
+        self._sources = Sources(me, settings, self._detector, rng, now_s=now_s)
         self._redirected_s = -math.inf
         self._next_beat_s = now_s
         self._startup: list[Effect] = []
@@ -177,7 +177,7 @@ class Ledger:
             self._startup = self._learn(now_s, begins_with)
 
     def _new_candidacy(self) -> Candidacy:
-        return Candidacy(self.me, self.settings, self._pulse, self._rng)
+        return Candidacy(self.me, self.settings, self._detector, self._rng)
 
     # --- interface to the shell ---
 
@@ -288,7 +288,7 @@ class Ledger:
 
     def _received(self, now_s: float, peer: PeerID, message: Message) -> list[Effect]:
         if not isinstance(message, _ANYBODY_SENDS):
-            self._pulse.heard(now_s, peer)
+            self._detector.heard(now_s, peer)
         match message:
             case Records():
                 return self._records(now_s, peer, message)
@@ -529,7 +529,7 @@ class Ledger:
             self._sources.announcer.forget()
         self.asked_to_stay = False
         self.waiting_because = ""
-        self._pulse.watch(now_s, [record.lead])
+        self._detector.watch(now_s, [record.lead])
 
     def _open_tally(self, record: Record, member: Member, *, admitted: bool) -> list[Effect]:
         """Keep the tally, or reset it for a new step, an admission or a fence."""
@@ -568,7 +568,7 @@ class Ledger:
         return effects + self._to_leader(now_s, self.me, self._tally_report())
 
     def _new_leader(self) -> Leader:
-        leader = Leader(self.me, self.settings, self._pulse)
+        leader = Leader(self.me, self.settings, self._detector)
         leader.stopped = self.stopped
         return leader
 
@@ -622,7 +622,7 @@ class Ledger:
         if message.ballot == self._promised:
             self._sources.claimants.clear()  # the leader knows of no newer record
             self._candidacy.calm()
-            self._pulse.set_pace(now_s, message.pace)
+            self._detector.set_pace(now_s, message.pace)
             self.asked_to_stay = message.stay
             speed, leader = self._own_speed(), self._promised.peer
             return self._report() + ([Send(leader, speed)] if speed is not None else [])
@@ -725,7 +725,7 @@ class Ledger:
     # --- candidate ---
 
     def _peer_down(self, now_s: float, peer: PeerID) -> list[Effect]:
-        self._pulse.down(peer)
+        self._detector.down(peer)
         if self.lead is not None:
             return self.lead.peer_down(now_s, peer) + self._after_leader(now_s)
         return self._maybe_stand(now_s)
@@ -791,14 +791,14 @@ class Ledger:
     # --- time ---
 
     def _tick(self, now_s: float) -> list[Effect]:
-        self._pulse.look(now_s)
+        self._detector.look(now_s)
         if now_s < self._next_beat_s:
             return []
         self._next_beat_s = now_s + self.settings.heartbeat_s
         if self.record is None or self.member is None:
             return self._knock(now_s)
         # Idle heartbeats are slow enough that ticking twice per heartbeat is sufficient.
-        self._next_beat_s = now_s + self.settings.heartbeat_s * max(1, self._pulse.pace // 2)
+        self._next_beat_s = now_s + self.settings.heartbeat_s * max(1, self._detector.pace // 2)
         if self._sources.is_left_behind(now_s, self.view):
             return self._expel("missed more records than members keep")
         if self.lead is not None:
@@ -816,7 +816,7 @@ class Ledger:
         """Ask the next contact for admission or, as an observer, for the leader."""
         if self.leaving and self.holds is None:
             return []
-        knows_leader = self.record is not None and not self._pulse.suspects(
+        knows_leader = self.record is not None and not self._detector.suspects(
             now_s, self._promised.peer
         )
         if self.observer and knows_leader:

@@ -10,13 +10,13 @@ from functools import cached_property
 from typing import Final
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.backoff import Backoff
 from murmura.protocols.pipeline.balance import Balance
 from murmura.protocols.pipeline.coverage import Coverage
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.messages import JoinWanted, Speed, TallyReport
-from murmura.protocols.pipeline.patience import Patience
 from murmura.protocols.pipeline.placement import MemberStatus, Staffing, unknown
-from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import (
     MEMBERS_MAX,
     Member,
@@ -26,7 +26,7 @@ from murmura.protocols.pipeline.view import (
     unpack_ids,
 )
 
-_NEWCOMERS_MAX: Final = MEMBERS_MAX
+_JOINERS_MAX: Final = MEMBERS_MAX
 """The limit on pending join requests. Further peers retry."""
 _DISTRUST_SILENCES: Final = 60
 """How long a member with wrong results stays evicted, in `silence_s`. It doubles each time."""
@@ -40,25 +40,25 @@ class Membership:
     """Pending membership changes. It lasts as long as its leader, across records.
 
     Args:
-      pulse: The failure detector.
+      detector: The failure detector.
     """
 
-    def __init__(self, me: PeerID, settings: LedgerSettings, pulse: Pulse) -> None:
+    def __init__(self, me: PeerID, settings: LedgerSettings, detector: FailureDetector) -> None:
         self.me = me
         self.settings = settings
         self.reports: dict[PeerID, TallyReport] = {}
         self.joiners: dict[PeerID, JoinWanted] = {}
         self.coverage = Coverage(settings.stages, self.full)
-        self._pulse = pulse
+        self._detector = detector
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
         self._staffing = Staffing((), stages=settings.stages, step=0)
         self._balance = Balance(settings.rebalance_s)
         self._speeds: dict[PeerID, float] = {}
-        self._patience = Patience(settings.silence_s)
-        self._fetch_patience = Patience(settings.silence_s)
-        self._fences = Patience(settings.silence_s, doublings_max=_FENCE_DOUBLINGS_MAX)
-        self._distrust = Patience(_DISTRUST_SILENCES * settings.silence_s)
+        self._backoff = Backoff(settings.silence_s)
+        self._fetch_backoff = Backoff(settings.silence_s)
+        self._fences = Backoff(settings.silence_s, doublings_max=_FENCE_DOUBLINGS_MAX)
+        self._distrust = Backoff(_DISTRUST_SILENCES * settings.silence_s)
         self._found_false: set[PeerID] = set()
         self._accused_at: dict[PeerID, int] = {}
 
@@ -75,11 +75,11 @@ class Membership:
         self._record, self._view = record, view
         for member in view.members:
             if member.since == record.index:  # clear any suspicion of its earlier membership
-                self._pulse.heard(now_s, member.peer)
-                self._patience.let_in(now_s, member.peer)
+                self._detector.heard(now_s, member.peer)
+                self._backoff.let_in(now_s, member.peer)
                 report = self.reports.get(member.peer)
                 if report is not None and report.broken and not report.synced:
-                    self._fetch_patience.let_in(now_s, member.peer)
+                    self._fetch_backoff.let_in(now_s, member.peer)
                 if member.peer in before:
                     self._fences.let_in(now_s, member.peer)
         self.joiners = {p: j for p, j in self.joiners.items() if not self.is_admitted(p, j)}
@@ -176,7 +176,7 @@ class Membership:
         """Record a request to join, and return whether it may change the membership."""
         if not self._distrust.may_come(now_s, peer):
             return False
-        if len(self.joiners) < _NEWCOMERS_MAX and self._patience.may_come(now_s, peer):
+        if len(self.joiners) < _JOINERS_MAX and self._backoff.may_come(now_s, peer):
             self.joiners[peer] = join
         return True
 
@@ -200,7 +200,7 @@ class Membership:
         gone = {
             member.peer
             for member in self._view.members
-            if member.peer != self.me and self._pulse.suspects(now_s, member.peer)
+            if member.peer != self.me and self._detector.suspects(now_s, member.peer)
         }
         if self.joiners:
             gone |= {p for p in self.joiners if p in self._view}
@@ -288,7 +288,7 @@ class Membership:
             if report.broken and not report.synced and member is not None:
                 sources = (self.reports.get(m.peer) for m in self._view.replicas(member.stage))
                 fetchable = any(source is not None and source.synced for source in sources)
-                if fetchable and self._fetch_patience.may_come(now_s, peer):
+                if fetchable and self._fetch_backoff.may_come(now_s, peer):
                     starved.add(peer)
         return starved
 

@@ -19,7 +19,7 @@ Rules:
   - A forced term starts a separate history (`term`). Checkpoints of another history are never usable.
   - If replicas have different files for one step, the most common file wins, and the other replicas join as new peers.
   - Members of the newest known record are trusted, as everywhere in the ledger. Former members are trusted only about
-    their checkpoints, and only where that loses nothing (`companions`).
+    their checkpoints, and only where that loses nothing (`former_members`).
 
 | Phase | Ends when |
 |---|---|
@@ -41,10 +41,9 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Tick
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.companions import Circle, goes_on_from
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.former_members import Circle, continues_from
 from murmura.protocols.pipeline.merge import gives_way
-from murmura.protocols.pipeline.muster import Muster
 from murmura.protocols.pipeline.restart_events import (
     Begin,
     Disk,
@@ -71,6 +70,7 @@ from murmura.protocols.pipeline.restart_messages import (
     RestartRefused,
     Running,
 )
+from murmura.protocols.pipeline.resume_quorum import ResumeQuorum
 from murmura.protocols.pipeline.term import begun_alone, is_too_far
 from murmura.protocols.pipeline.view import (
     FORK_ABSENT_MAX,
@@ -241,7 +241,7 @@ class Restart:
             self._last_came_s = now_s
         self._backs[peer] = now_s, back
         is_news = _order(back.newest) > _order(self._newest)
-        if is_news and (peer in self.members or goes_on_from(back.newest, self._newest)):
+        if is_news and (peer in self.members or continues_from(back.newest, self._newest)):
             self._learn(back.newest)
         if self.phase is Phase.JOINING and peer == self._told_by:
             self.phase = Phase.WAITING  # the run that it reported has stopped
@@ -497,29 +497,29 @@ class Restart:
                 self._give_up_try(now_s)
                 return []
             return self._repeat(trying)
-        muster = self._muster()
+        resume_quorum = self._resume_quorum()
         plan = self._plan(now_s)
-        self._circle.look(now_s, lacks_stages=plan is None and muster.is_quorum)
+        self._circle.look(now_s, lacks_stages=plan is None and resume_quorum.is_quorum)
         if plan is None:
-            self.waiting_because = muster.no_stages(self.waiting_because)
-        elif muster.is_quorum and self.me not in self.members:
+            self.waiting_because = resume_quorum.no_stages(self.waiting_because)
+        elif resume_quorum.is_quorum and self.me not in self.members:
             self.waiting_because = "the last members to agree on where to resume"
-        elif not (muster.is_quorum or self._new_term):
-            self.waiting_because = muster.no_majority()
+        elif not (resume_quorum.is_quorum or self._new_term):
+            self.waiting_because = resume_quorum.no_majority()
         else:
-            return self._stand(now_s, plan, muster)
+            return self._stand(now_s, plan, resume_quorum)
         return []
 
-    def _muster(self) -> Muster:
+    def _resume_quorum(self) -> ResumeQuorum:
         voting = [peer for peer, (_, back) in self._backs.items() if back.may_vote]
         if self._may_vote:
             voting.append(self.me)
         present = {self.me, *self._backs}
-        return Muster(
+        return ResumeQuorum(
             members=self.members, others=self._circle.others, present=present, voting=voting
         )
 
-    def _stand(self, now_s: float, plan: _Plan, muster: Muster) -> list[Effect]:
+    def _stand(self, now_s: float, plan: _Plan, resume_quorum: ResumeQuorum) -> list[Effect]:
         """Start a ballot after a delay that grows with the rank of this PeerID among the voters that hold the step.
 
         Without a quorum, the operator has forced the term, so it starts without a vote.
@@ -527,12 +527,12 @@ class Restart:
         ranked = sorted(peer for peer in plan.holders if peer in self.members)
         rank = ranked.index(self.me) if self.me in ranked else len(ranked)
         silence_s = self._settings.silence_s
-        due_s = self._last_came_s + muster.patience_silences(newer=plan.newer) * silence_s
+        due_s = self._last_came_s + resume_quorum.patience_silences(newer=plan.newer) * silence_s
         due_s = max(due_s, self._not_before_s) + rank * silence_s
         self.waiting_because = f"agreeing with the others to resume from step {plan.step}"
         if now_s < due_s:
             return []
-        if not muster.is_quorum:
+        if not resume_quorum.is_quorum:
             return self._announce(now_s, self._first_record(plan, alone=True))
         ballot = Ballot(self._round_seen + 1, self.me)
         self._try = _Try(ballot, now_s + _TRY_SILENCES * self._settings.silence_s)

@@ -15,7 +15,7 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.announcements import Announcer
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.view import View
 
 _CONTACTS_MAX: Final = 256
@@ -31,7 +31,7 @@ class Sources:
         self,
         me: PeerID,
         settings: LedgerSettings,
-        pulse: Pulse,
+        detector: FailureDetector,
         rng: random.Random,
         *,
         now_s: float,
@@ -48,7 +48,7 @@ class Sources:
         self.behind_since_s = -math.inf
         self._followed_s: dict[PeerID, float] = {}
         """While there are claimants: when each member last reported to this leader without knowing a later record."""
-        self._pulse = pulse
+        self._detector = detector
         self._rng = rng
         self._asked_around_s = now_s
         self._next = 0
@@ -106,7 +106,7 @@ class Sources:
         self.claimants.add(peer)
 
     def _hears_nobody(self, now_s: float, view: View) -> bool:
-        return all(self._pulse.suspects(now_s, peer) for peer in view if peer != self.me)
+        return all(self._detector.suspects(now_s, peer) for peer in view if peer != self.me)
 
     def _could_decide_without_us(self, view: View) -> bool:
         """Return whether the other members form a quorum. If not, any claim of later records is false."""
@@ -132,10 +132,10 @@ class Sources:
             m.peer
             for m in others
             if m.peer not in (self.me, *self.claimants)
-            and self._pulse.silence(now_s, m.peer) < long_s
+            and self._detector.silence(now_s, m.peer) < long_s
         ]
         if could_say_so and len(self.claimants) < 2:
             return False
-        lately_s = now_s - self._pulse.silence_s * self._pulse.pace
+        lately_s = now_s - self._detector.silence_s * self._detector.pace
         followers = {peer for peer, at_s in self._followed_s.items() if at_s >= lately_s}
         return not view.is_quorum({self.me, *followers})

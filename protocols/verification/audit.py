@@ -34,7 +34,6 @@ from murmura.protocols.core import Blame, Received, Send, Tick
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Signer, VerifySignature
-from murmura.protocols.verification.drawing import draw_order, draw_pairs, next_in
 from murmura.protocols.verification.events import (
     AuditEffect,
     AuditEvent,
@@ -56,8 +55,9 @@ from murmura.protocols.verification.evidence import (
     verdict_matter,
 )
 from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict, sum_matter
+from murmura.protocols.verification.selection import draw_order, draw_pairs, next_in
+from murmura.protocols.verification.statements import SignedStatement, digest, is_signed, sign
 from murmura.protocols.verification.suspensions import Suspensions
-from murmura.protocols.verification.words import Word, digest, is_signed, sign
 
 REVEAL_S: Final = 10.0
 REPEAT_S: Final = 4.0
@@ -253,7 +253,12 @@ class Audit:
         return effects
 
     def _compare(
-        self, sender: PeerID, peer: PeerID, matter: bytes, ours: Word, theirs: Word
+        self,
+        sender: PeerID,
+        peer: PeerID,
+        matter: bytes,
+        ours: SignedStatement,
+        theirs: SignedStatement,
     ) -> Effects:
         """Hold what a peer has signed for us against what it has signed for another member."""
         if theirs.said == ours.said:
@@ -369,7 +374,7 @@ class Audit:
         said = place.reveal.words[accused].said
         if accusation.said != said:
             return []  # the accused has signed two commitments: the secrets come with the proof
-        word = Word(digest(accusation.chunk), accusation.signature)
+        word = SignedStatement(digest(accusation.chunk), accusation.signature)
         if not is_signed(word, members[sender], self._run, charge_matter(said), self._verify):
             return [Blame(members[sender], "sent an unsigned accusation")]
         case = self._case(now_s, place, accused)
@@ -475,5 +480,5 @@ class Audit:
         return [ForgetPlace(name) for name in old]
 
 
-def _word_of(verdict: Verdict) -> Word:
-    return Word(GUILTY if verdict.guilty else INNOCENT, verdict.signature)
+def _word_of(verdict: Verdict) -> SignedStatement:
+    return SignedStatement(GUILTY if verdict.guilty else INNOCENT, verdict.signature)

@@ -25,7 +25,13 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import VerifySignature
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.protocols.verification.messages import Committed, group_digest
-from murmura.protocols.verification.words import Digest, Signature, Word, digest, is_signed
+from murmura.protocols.verification.statements import (
+    Digest,
+    Signature,
+    SignedStatement,
+    digest,
+    is_signed,
+)
 
 EVIDENCE_BYTES_MAX: Final = 16 * 1024
 """A judgement by 64 members has 8 KB."""
@@ -39,8 +45,8 @@ Peer = Annotated[PeerID, Size(2, 64)]
 class Contradiction:
     signer: Peer
     matter: Digest
-    one: Word
-    other: Word
+    one: SignedStatement
+    other: SignedStatement
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,14 +156,16 @@ def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes)
     said = GUILTY if charge is None else INNOCENT
     matter = verdict_matter(word.said)
     for vote in found.votes:
-        if not is_signed(Word(said, vote.signature), members[vote.member], run, matter, verify):
+        if not is_signed(
+            SignedStatement(said, vote.signature), members[vote.member], run, matter, verify
+        ):
             raise RemoteProtocolError("a verdict that its member has not signed")
     judges = frozenset(members[index] for index in voters)
     if charge is None:
         reason = "submitted a result that it did not compute"
         return Proven(members[found.accused], reason, proof, judges, frozenset(members))
     accuser = members[charge.accuser]
-    accused_of = Word(charge.chunk, charge.signature)
+    accused_of = SignedStatement(charge.chunk, charge.signature)
     if not is_signed(accused_of, accuser, run, charge_matter(word.said), verify):
         raise RemoteProtocolError("an accusation that its member has not signed")
     return Proven(accuser, "accused a peer falsely", proof, judges, frozenset(members))

@@ -25,7 +25,7 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX, Attempt, MemberInd
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode
-from murmura.protocols.verification.words import Digest, Signature, Word, digest
+from murmura.protocols.verification.statements import Digest, Signature, SignedStatement, digest
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +73,8 @@ class Committed:
     signature: Signature
 
     @property
-    def word(self) -> Word:
-        return Word(self.commitment.said, self.signature)
+    def word(self) -> SignedStatement:
+        return SignedStatement(self.commitment.said, self.signature)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,14 +91,14 @@ class Summed:
     """What a member has signed of its part of the mean."""
 
     member: MemberIndex
-    word: Word
+    word: SignedStatement
 
 
 @dataclass(frozen=True, slots=True)
 class Reveal:
     place: Digest
     secret: Digest
-    words: Annotated[tuple[Word, ...], Size(1, MEMBERS_MAX)]
+    words: Annotated[tuple[SignedStatement, ...], Size(1, MEMBERS_MAX)]
     """The commitments of all members, as the sender knows them: who has signed two is found out."""
     sums: Annotated[tuple[Summed, ...], Size(0, MEMBERS_MAX)] = ()
     """The same of their parts of the mean, by all of whom the sender has one."""

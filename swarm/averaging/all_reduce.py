@@ -49,10 +49,12 @@ from murmura.protocols.core import (
     Send,
     Tick,
 )
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.codecs import CODECS, BlockCodec, Codec, codec_of_means
+from murmura.swarm.averaging.commitments import Committer, OwnUpdate
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.exchange import (
     AVERAGING_SERVICE,
@@ -67,7 +69,6 @@ from murmura.swarm.averaging.exchange import (
     layout_of,
 )
 from murmura.swarm.averaging.inputs import Inputs
-from murmura.swarm.averaging.notary import Notary, OwnUpdate
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
@@ -176,6 +177,7 @@ class _Held:
     count: Bytes = field(default_factory=Bytes)
 
 
+@formerly(notary="committer")
 class Averager:
     """Averages vectors with the other peers of a run.
 
@@ -183,7 +185,7 @@ class Averager:
       codec: a codec, or its name in `swarm.averaging.codecs.CODECS`, the same at all peers.
       clips: clip outlying vectors before averaging (`swarm.averaging.clipping`). The same at all
         peers.
-      notary: makes members sign their vectors. Either all peers of the run have one, or none.
+      committer: makes members sign their vectors. Either all peers of the run have one, or none.
       bandwidth: returns our link's bytes per second before each round; slow members reduce smaller
         shards. 0 means unknown, and makes the shards equal. With a notary we always state 0, so
         that no member can claim a larger shard.
@@ -206,7 +208,7 @@ class Averager:
         spec: AveragingSpec | None = None,
         codec: str | Codec = "float32",
         clips: bool = False,
-        notary: Notary | None = None,
+        committer: Committer | None = None,
         rng: random.Random,
         look: Callable[[], None] = lambda: None,
         bandwidth: Callable[[], float] = lambda: 0.0,
@@ -228,7 +230,7 @@ class Averager:
             CODECS[codec] if isinstance(codec, str) else codec,
             chunk_elements,
             clips,
-            notary,
+            committer,
             spec.exchange_ceiling_s,
             compact,
             bounded,
@@ -254,8 +256,8 @@ class Averager:
         """Run until cancelled. This peer also serves as the rendezvous peer of others' rounds."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            if self._tools.notary is not None:
-                await nursery.start(self._tools.notary.run)
+            if self._tools.committer is not None:
+                await nursery.start(self._tools.committer.run)
             for effect in self.core.start(trio.current_time()):
                 self._perform(effect)
             task_status.started()
@@ -263,9 +265,9 @@ class Averager:
 
     def wire(self) -> Mapping[str, Endpoint]:
         """Return the services that peers call."""
-        notary = self._tools.notary
+        committer = self._tools.committer
         wire = {AVERAGING_SERVICE: Endpoint(self.answer, lambda peer: self.limits)}
-        return wire if notary is None else {**wire, **notary.wire(self.limits)}
+        return wire if committer is None else {**wire, **committer.wire(self.limits)}
 
     def found(self, peers: Sequence[PeerID]) -> None:
         """Update the peers that may take part, as listed in the DHT."""
@@ -352,7 +354,7 @@ class Averager:
                     version,
                     layout,
                     float(weight),
-                    self._bandwidth() if tools.notary is None else 0.0,
+                    self._bandwidth() if tools.committer is None else 0.0,
                     expected_s,
                     note,
                     slowest_s=wire_bytes / _SLOW_BYTES_PER_S,
@@ -374,7 +376,7 @@ class Averager:
         """Return a buffer for the mean: `spare`, unless it is still served or a notary keeps means."""
         means = (held.mean.values for held in self._held.values() if held.mean)
         served = {mean.data_ptr() for mean in means if isinstance(mean, Tensor)}
-        if spare is None or spare.data_ptr() in served or self._tools.notary is not None:
+        if spare is None or spare.data_ptr() in served or self._tools.committer is not None:
             return self._tools.memory_for_mean(len(vector))
         if (spare.shape, spare.dtype) != (vector.shape, vector.dtype) or not spare.is_contiguous():
             raise LocalProtocolError("spare memory must match the averaged vector")
@@ -488,7 +490,7 @@ class Averager:
 
     async def _fetch(self, held: _Held, effect: FetchMean) -> None:
         wanted, own = self._wanted[effect.key], None
-        if self._tools.notary is not None and not effect.decided:
+        if self._tools.committer is not None and not effect.decided:
             own = OwnUpdate(wanted.vector, wanted.weight, effect.members)
         try:
             mean = await fetch_mean(wanted.tools, effect, len(wanted.vector), held.count, own)
@@ -541,8 +543,8 @@ class Averager:
         )
         wanted.held = held
         wanted.done.set()
-        if self._tools.notary is not None:
-            self._tools.notary.agreed(done.round_id, done.exchange, wanted.result.mean)
+        if self._tools.committer is not None:
+            self._tools.committer.agreed(done.round_id, done.exchange, wanted.result.mean)
 
     def _abort(self, effect: RoundAborted) -> None:
         log.info(

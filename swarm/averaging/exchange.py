@@ -38,9 +38,9 @@ from murmura.swarm.averaging.codecs import (
     codec_of_means,
     decode_untrusted,
 )
+from murmura.swarm.averaging.commitments import Committer, NotCommittedError, OwnUpdate, Promise
 from murmura.swarm.averaging.encoded import EncodedVector, Vector
 from murmura.swarm.averaging.inputs import Inputs
-from murmura.swarm.averaging.notary import Notary, NotCommittedError, OwnUpdate, Promise
 from murmura.swarm.averaging.parts import chunk_spans, part_spans
 from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Refusal, WireTensor
 from murmura.swarm.calls.channel import allocate, recycle
@@ -102,7 +102,7 @@ class Tools:
     chunk_elements: int
     clips: bool = False
     """Means are clipped: see `swarm.averaging.clipping`."""
-    notary: Notary | None = None
+    committer: Committer | None = None
     """Checks members' values against their signed commitments."""
     stall_s: float = math.inf
     """The longest wait for one chunk, however long the whole exchange may take."""
@@ -115,7 +115,7 @@ class Tools:
 
     def memory_for_mean(self, elements: int) -> Tensor | None:
         """Return (n,) float32, or None if the mean is large and can stay encoded."""
-        can_stay = self.compact and not self.codec.direct and self.notary is None
+        can_stay = self.compact and not self.codec.direct and self.committer is None
         if self.gathers or (can_stay and spool.is_large(4 * elements)):
             return None
         return torch.empty(elements, dtype=torch.float32)
@@ -171,8 +171,8 @@ class Cut:
         self.elements = elements
         self.weights: Sequence[float] = [member.weight for member in effect.members]
         owners = effect.members
-        if tools.notary is not None:
-            self.weights = tools.notary.weights(effect.members)
+        if tools.committer is not None:
+            self.weights = tools.committer.weights(effect.members)
             owners = tuple(itertools.compress(effect.members, self.weights))
         share_max = SHARD_RATIO_MAX / len(owners) if tools.bounded else 1.0
         block = tools.codec.block if isinstance(tools.codec, BlockCodec) else 1
@@ -227,7 +227,7 @@ class Exchange:
         self._mine = self._cut.members.index(me)
         weights = inputs.weights if inputs else self._cut.weights
         self._shares = [weight / sum(weights) for weight in weights]
-        self._recycles = tools.notary is None and not (inputs and inputs.keeps)
+        self._recycles = tools.committer is None and not (inputs and inputs.keeps)
         self._sums = [_Sum() for _ in self._cut.chunks[self._mine]]
         self._encoded: list[list[Chunk]] = [[()] * len(spans) for spans in self._cut.chunks]
         self._hashes: list[list[bytes]] = [[b""] * len(spans) for spans in self._cut.chunks]
@@ -237,9 +237,9 @@ class Exchange:
         self._over = False
         self._count = count
         self._promise: Promise | None = None
-        if tools.notary is not None:
+        if tools.committer is not None:
             owned = tuple(self._cut.owned())
-            self._promise = Promise(tools.notary, effect, me, owned, vector)
+            self._promise = Promise(tools.committer, effect, me, owned, vector)
 
     async def run(self) -> Mean:
         """Run the all-reduce. Raises ExchangeFailedError, which names a member that failed."""
@@ -544,14 +544,14 @@ def _is_far(own: OwnUpdate, mean: Mean, cut: Cut) -> bool:
 
 
 def _owner_signature(
-    notary: Notary, effect: FetchMean, part: int, holder: PeerID, signature: Any
+    committer: Committer, effect: FetchMean, part: int, holder: PeerID, signature: Any
 ) -> bytes:
     """Check that a shard's owner has signed it, or the holder could frame it with a false sum.
 
     Raises ExchangeFailedError. The holder is not blamed: earlier releases send no signature.
     """
     owner, digest = effect.members[part].peer, effect.digests[part]
-    if not isinstance(signature, bytes) or not notary.take_sum(effect, owner, digest, signature):
+    if not isinstance(signature, bytes) or not committer.take_sum(effect, owner, digest, signature):
         raise ExchangeFailedError(holder, "its mean lacks the signature of a shard's owner")
     return signature
 
@@ -571,9 +571,9 @@ async def _fetch_from(
                     holder, AVERAGING_SERVICE, encode_call(call), deadline_s=effect.deadline_s,
                     into=_places(cut.mean_codec, spans[chunk]),
                 )  # fmt: skip
-                if tools.notary is not None and chunk == 0:
+                if tools.committer is not None and chunk == 0:
                     signatures[part] = _owner_signature(
-                        tools.notary, effect, part, holder, answer.message
+                        tools.committer, effect, part, holder, answer.message
                     )
                 chunks.append(tuple(answer.tensors))
                 count.received += _size(chunks[-1])

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import trio
 
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import FrameKind, Limits, encode_frame
 from murmura.protocols.handshake import (
@@ -25,8 +26,8 @@ from murmura.swarm.calls.casts import Outboxes
 from murmura.swarm.calls.channel import SMALL_BYTES, Channel, FrameHead
 from murmura.swarm.calls.deadline import ProgressDeadline
 from murmura.swarm.calls.guard import UNHURRIED, Guard
-from murmura.swarm.calls.lulls import Lulls
 from murmura.swarm.calls.messages import Answer, CallError, CallTimeoutError, WireTensor
+from murmura.swarm.calls.pauses import CallPauses
 from murmura.swarm.calls.pool import ChannelPool, PooledChannel
 from murmura.swarm.calls.rates import UNLIMITED, Rates
 from murmura.swarm.calls.traffic import Traffic, TrafficTable
@@ -43,6 +44,7 @@ class CallerStatistics:
     casts_waiting: int
 
 
+@formerly(lulls="call_pauses")
 class Caller:
     """Calls services of peers in the name of one Hello. Used from the event loop only.
 
@@ -58,7 +60,7 @@ class Caller:
         run_key: bytes | None = None,
         guard: Guard | None = None,
         rates: Rates = UNLIMITED,
-        lulls: Lulls | None = None,
+        call_pauses: CallPauses | None = None,
         streams_per_peer_max: int = 16,
         idle_s_max: float = 60.0,
         casts_waiting_max: int = 256,
@@ -67,7 +69,7 @@ class Caller:
         Args:
           hello: says which run we belong to; its `proof` is filled in for every stream when there is a `run_key`.
           guard: where peers that break the protocol are counted; the node's one Guard.
-          lulls: the node's, where it has more callers than this one.
+          call_pauses: the node's, where it has more callers than this one.
           idle_s_max: an unused stream is closed after this; must be shorter than the services' own limit.
           casts_waiting_max: per peer and service; further casts are dropped and counted.
         """
@@ -78,7 +80,7 @@ class Caller:
         self.guard = guard or Guard()
         """Counts the faults that callers find in answers."""
         self._rates = rates
-        self._lulls = lulls or Lulls()
+        self._call_pauses = call_pauses or CallPauses()
         self._traffic = TrafficTable()
         self._pool = ChannelPool(
             self._open_channel, streams_per_peer_max=streams_per_peer_max, idle_s_max=idle_s_max
@@ -144,8 +146,8 @@ class Caller:
         on_slice = deadline.moved if rate_min < math.inf else None
         try:
             with deadline.scope:
-                await self._lulls.none(peer)
-                with self._lulls.call(peer):
+                await self._call_pauses.none(peer)
+                with self._call_pauses.call(peer):
                     return await self._call(peer, service, message, tensors, into, on_slice)
             raise trio.TooSlowError
         except trio.TooSlowError as error:
@@ -280,7 +282,7 @@ class Caller:
         self, pooled: PooledChannel | None, peer: PeerID, service: str, message: Any
     ) -> PooledChannel:
         """Send one cast over the outbox's own channel, which is opened first when it has none."""
-        await self._lulls.none(peer)
+        await self._call_pauses.none(peer)
         if pooled is not None and not pooled.channel.readable():
             await self._send(pooled, FrameKind.CAST, message)
             return pooled

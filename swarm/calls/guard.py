@@ -178,10 +178,10 @@ class Guard:
             Pool.STRANGERS: self.limits.strangers_max,
         }
         if self._in_pool[pool] >= limits[pool]:
-            self._sort_anew()
+            self._sort_again()
         return self._in_pool[pool] < limits[pool]
 
-    def _sort_anew(self) -> None:
+    def _sort_again(self) -> None:
         """Streams stay open for long: their peers may be counted on by now, or not any more."""
         for admission in self._admitted:
             if admission.pool is Pool.STRANGERS:

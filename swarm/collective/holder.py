@@ -66,7 +66,7 @@ class Holder:
     Args:
       learner: has the run's initial parameters, which become the outer parameters.
       folder: where large temporary vectors are spooled.
-      room_bytes: spare memory. A larger outer gradient is spooled, at one write per round.
+      spare_bytes: spare memory. A larger outer gradient is spooled, at one write per round.
     """
 
     rounds_kept = HISTORY_MAX - 1
@@ -78,10 +78,10 @@ class Holder:
         spec: CollectiveSpec,
         method: type[OuterMethod] | None = None,
         folder: Path | None = None,
-        room_bytes: int | None = None,
+        spare_bytes: int | None = None,
     ) -> None:
         self._folder = folder
-        self._room_bytes = room_bytes
+        self._spare_bytes = spare_bytes
         named = [(name, parameter.numel()) for name, parameter in learner.named_parameters()]
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
@@ -149,7 +149,7 @@ class Holder:
 
     def outer_gradient(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""
-        fits = self._room_bytes is None or 4 * self.fragments.size(fragment) <= self._room_bytes
+        fits = self._spare_bytes is None or 4 * self.fragments.size(fragment) <= self._spare_bytes
         return self.outer.outer_gradient(
             self.learner.flat, fragment, None if fits else self._folder
         )

@@ -14,7 +14,7 @@ from murmura.swarm.collective.methods import check_installed
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
-from murmura.swarm.whole_model.info import check_data, check_wishes
+from murmura.swarm.whole_model.info import check_data, check_node_options
 from murmura.swarm.whole_model.own_note import own_note
 
 MODE: Final = "collective"
@@ -24,8 +24,8 @@ OWN: Final = "own"
 """The checkpoint part with the local model. It is never sent."""
 
 
-def _check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
-    check_wishes(run, node_options)
+def _check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
+    check_node_options(run, node_options)
     check_installed(run.settings(CollectiveSpec).method)
 
 
@@ -80,7 +80,7 @@ INFO: Final = ModeInfo(
             unit=Unit.SECONDS,
         ),
     ),
-    check_wishes=_check_wishes,
+    check_node_options=_check_node_options,
     check_data=check_data,
     forecast=forecast,
     load=load,

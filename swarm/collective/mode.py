@@ -93,12 +93,12 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         def build() -> Holder:
             # Verified work is recomputed by others, and devices differ in rounding.
             device = "cpu" if self._run.security.verify else compute.device
-            room_bytes = None if self._run.security.verify else compute.room_bytes
-            learner = self._build_learner(task, batches, self._run.seed, device, room_bytes)
+            spare_bytes = None if self._run.security.verify else compute.spare_bytes
+            learner = self._build_learner(task, batches, self._run.seed, device, spare_bytes)
             if self._run.security.verify:
                 return VerifiedHolder(learner, self._spec, self._run, task, self._context.me)
             return new_holder(
-                learner, self._run, self._context.me, self._context.folder, room_bytes
+                learner, self._run, self._context.me, self._context.folder, spare_bytes
             )
 
         holder = await compute.run_own(build)
@@ -122,7 +122,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         """Load the local model that belongs to the loaded outer state, if there is one."""
         context, training = self._context, self._run.training
         self._own = OwnModel(
-            context.keeper,
+            context.checkpoints,
             OWN,
             steps=training.steps,
             unix_s=context.unix_s,
@@ -175,7 +175,9 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             self._context.me,
             resources.caller,
             resources.codec,
-            notary=self._verifier(resources, model) if isinstance(model, VerifiedHolder) else None,
+            committer=self._verifier(resources, model)
+            if isinstance(model, VerifiedHolder)
+            else None,
             rng=random.Random(self._context.rng.getrandbits(64)),
             look=self._presence.look_now,
             bandwidth=self._bandwidth,
@@ -196,7 +198,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             validators=security.validators,
             steps_min=self._steps_min,
             steps_max=ROUNDS_MAX * self._spec.local_steps,
-            handed_in=model.handed_in,
+            submitted=model.submitted,
             recompute=functools.partial(recompute, model, resources.compute),
             proven=context.proven,
             judges=self.judges,
@@ -237,7 +239,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             steps = min(part.version, self._run.training.steps)
             steps -= max(parted_at, self._run.origin.step)
             if steps > self._peer.core.round_steps:
-                item = await self._context.keeper.abandon(part, resources.compute, steps=steps)
+                item = await self._context.checkpoints.abandon(part, resources.compute, steps=steps)
                 self._abandoned.add(item)
                 self._pace.forget_losses()
                 self._evaluation = self._sample = None  # they describe the abandoned model
@@ -247,8 +249,8 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         """Later checkpoints of the old state must not be resumed or exported in place of the new one."""
         if supersedes and self._model is not None:
             step = min(self._model.version, self._run.training.steps)
-            await self._context.keeper.forget_from(step)
-            self._context.keeper.best.rewind(step)
+            await self._context.checkpoints.forget_from(step)
+            self._context.checkpoints.best.rewind(step)
         await self._averaged(resources, last=supersedes)
 
     async def _stepped(self, resources: Resources) -> None:
@@ -257,7 +259,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     async def _offer(self, part: Part, resources: Resources, *, last: bool = False) -> None:
         # The whole state is in one part, so peers need not write the same versions.
-        await self._context.keeper.offer(part, resources.compute, last=last, any_version=True)
+        await self._context.checkpoints.offer(part, resources.compute, last=last, any_version=True)
 
     async def _finished(self, resources: Resources) -> None:
         log.info("all steps are trained and averaged: steps=%d", self._run.training.steps)
@@ -274,16 +276,16 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     async def _resume(self, holder: Holder, resources: Resources) -> bool:
         """Load the newest usable checkpoint, and return whether there was one."""
-        keeper = self._context.keeper
+        checkpoints = self._context.checkpoints
         last = self._run.training.steps + LAST_ROUNDS_MAX
-        found = await keeper.scan(None if self._run.continues else last)  # it may be shortened
+        found = await checkpoints.scan(None if self._run.continues else last)  # it may be shortened
         _, own = await resources.compute.run_own(holder.live)
         for checkpoint in latest_first(found, self._run.training.steps):
             manifest = checkpoint.manifest
             histories = histories_of(manifest.note_bytes, len(holder.histories))
             if manifest.part != OUTER or histories is None:
                 continue
-            tensors = await keeper.load(checkpoint, expected_specs(own))
+            tensors = await checkpoints.load(checkpoint, expected_specs(own))
             if tensors is None:
                 continue
             await resources.compute.run_own(holder.load, tensors, histories)
@@ -327,7 +329,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     def _warnings(self, peer: CollectivePeer) -> Iterator[str]:
         if peer.screening and peer.screening.trust.is_distrusted:
             yield _DISTRUSTED
-        for item in self._context.keeper.abandoned:
+        for item in self._context.checkpoints.abandoned:
             if item in self._abandoned or item.step > peer.core.step:
                 yield item.notice(self._run)
         apart = peer.core.progress.apart
@@ -377,7 +379,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
                     "steps": item.steps,
                     "checkpoint": item.checkpoint and str(item.checkpoint),
                 }
-                for item in self._context.keeper.abandoned
+                for item in self._context.checkpoints.abandoned
             ],
             "repairs": peer.repairs,
             "steps_trained": self._steps_trained,
@@ -467,13 +469,13 @@ def new_holder(
     run: RunSpec,
     me: PeerID,
     folder: Path | None = None,
-    room_bytes: int | None = None,
+    spare_bytes: int | None = None,
 ) -> Holder:
     """Return the holder of a run that is not verified."""
     spec = run.settings(CollectiveSpec)
     if spec.is_zeroth_order:
         return OneByteHolder(learner, run, me, folder)
-    return Holder(learner, spec, folder=folder, room_bytes=room_bytes)
+    return Holder(learner, spec, folder=folder, spare_bytes=spare_bytes)
 
 
 def peer_class(holder: Holder) -> type[CollectivePeer]:

@@ -36,9 +36,9 @@ from murmura.swarm.resources import Resources
 log = logging.getLogger(__name__)
 
 REPLAY_SERVICE: Final = "replay"
-_ROOM_BYTES: Final = 64 << 20
+_SPARE_BYTES: Final = 64 << 20
 """Memory for the past rounds of all fragments, with any method."""
-_ROOM_BYTES_PER_PARAMETER: Final = 2
+_SPARE_BYTES_PER_PARAMETER: Final = 2
 """The same for a method with its own codec, if that is more."""
 _HEADER_S: Final = 8.0
 _CHUNK_S: Final = 120.0
@@ -53,7 +53,7 @@ def can_replay(holder: Holder) -> bool:
         return True
     codec = codecs.codec_of_means(codecs.CODECS[holder.spec.codec])
     round_bytes = sum(spec.byte_count for spec in codec.specs(len(holder.outer.parameters)))
-    return not codec.direct and 2 * round_bytes <= _ROOM_BYTES
+    return not codec.direct and 2 * round_bytes <= _SPARE_BYTES
 
 
 class Replay:
@@ -102,9 +102,9 @@ class Replay:
         kept[line] = past, chunks
         size = sum(tensor.data.nbytes for chunk in chunks for tensor in chunk)
         outer, parameters = self._holder.outer, self._holder.fragments.size(fragment)
-        room = _ROOM_BYTES * parameters // len(outer.parameters)
+        room = _SPARE_BYTES * parameters // len(outer.parameters)
         if outer.codec:
-            room = max(room, _ROOM_BYTES_PER_PARAMETER * parameters)
+            room = max(room, _SPARE_BYTES_PER_PARAMETER * parameters)
         while len(kept) > min(self._holder.rounds_kept, room // size):
             del kept[next(iter(kept))]
 

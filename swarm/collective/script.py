@@ -23,7 +23,7 @@ from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectivePeer
 from murmura.swarm.resources import Resources
-from murmura.swarm.script.thread import Company
+from murmura.swarm.script.thread import GroupStatus
 from murmura.swarm.tensors.wire import bytes_of
 from murmura.swarm.whole_model.script import ScriptMode
 
@@ -62,12 +62,12 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
             self._peer.stop()
 
     @property
-    def company(self) -> Company:
+    def group_status(self) -> GroupStatus:
         if self._peer is None:
-            return Company()
+            return GroupStatus()
         core, group = self._peer.core, self._peer.last_group
-        return Company(
-            friends=len(core.contacts),
+        return GroupStatus(
+            peers=len(core.contacts),
             steps_to_average=core.steps_to_average,
             shared_with=max(0, len(group) - 1),
             own_steps=max(fragment.trained for fragment in core.fragments),

@@ -19,7 +19,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.protocols.verification.probation import Worked
-from murmura.protocols.verification.words import digest
+from murmura.protocols.verification.statements import digest
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.holder import History, Holder, member_name
 from murmura.swarm.hosting.compute import ComputeThread
@@ -103,7 +103,7 @@ class VerifiedHolder(Holder):
             del self._bases[next(iter(self._bases))]
         self._own.begin(base, self._me)
 
-    def handed_in(self) -> tuple[bytes, int]:
+    def submitted(self) -> tuple[bytes, int]:
         """Return the lineage hash that our outer gradient starts from, and its local steps."""
         return self.histories[0].lines[0], self._own.steps
 

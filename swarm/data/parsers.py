@@ -47,7 +47,7 @@ def read_html(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     body.strip_tags(list(_HTML_UNSEEN))
     for node in body.css("pre, textarea"):
         # Its line ends and blanks are meant, those elsewhere are not.
-        node.replace_with(_BREAK + node.text().translate(_MEANT) + _BREAK)
+        node.replace_with(_BREAK + node.text().translate(_PROTECTED) + _BREAK)
     for node in body.css(_HTML_BLOCKS):
         node.insert_before(_BREAK)
         node.insert_after(_BREAK)
@@ -63,7 +63,7 @@ _HTML_BLOCKS: Final = (
 )
 _BREAK, _LINE, _BLANK, _TAB = "\x1c", "\x1d", "\x1e", "\x1f"
 """Control characters that no page may have, in place of breaks that are meant: between blocks, in `pre`, between cells."""
-_MEANT: Final = str.maketrans({"\n": _LINE, " ": _BLANK, "\t": _TAB, "\r": None})
+_PROTECTED: Final = str.maketrans({"\n": _LINE, " ": _BLANK, "\t": _TAB, "\r": None})
 
 
 def _page(raw: bytes, encoding: str) -> str:

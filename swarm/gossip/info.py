@@ -10,7 +10,7 @@ from murmura.swarm.gossip.load import load
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
-from murmura.swarm.whole_model.info import check_data, check_wishes
+from murmura.swarm.whole_model.info import check_data, check_node_options
 
 MODE: Final = "gossip"
 MODEL: Final = "model"
@@ -55,7 +55,7 @@ INFO: Final = ModeInfo(
             unit=Unit.BYTES,
         ),
     ),
-    check_wishes=check_wishes,
+    check_node_options=check_node_options,
     check_data=check_data,
     forecast=forecast,
     load=load,

@@ -49,7 +49,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         self._averaging: Averaging | None = None
         self._rollbacks = 0
         self._own = OwnModel(
-            context.keeper,
+            context.checkpoints,
             MODEL,
             steps=context.run.training.steps,
             unix_s=context.unix_s,
@@ -61,7 +61,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         seed = run.seed if run.has_own_data else peer_seed(run.seed, self._context.me)
         compute = resources.compute
         learner = await compute.run_own(
-            self._build_learner, task, batches, seed, compute.device, compute.room_bytes
+            self._build_learner, task, batches, seed, compute.device, compute.spare_bytes
         )
         resumed = await self._own.resume(learner, resources.compute)
 

@@ -55,6 +55,7 @@ from murmura.protocols.gossip.events import (
     TrainBatch,
 )
 from murmura.protocols.gossip.gossip import Gossip
+from murmura.protocols.gossip.joining import offer_wait_s
 from murmura.protocols.gossip.messages import (
     Leaving,
     ModelOffer,
@@ -65,7 +66,6 @@ from murmura.protocols.gossip.messages import (
     encode_message,
     signed_bytes,
 )
-from murmura.protocols.gossip.newcomer import offer_wait_s
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
@@ -314,8 +314,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             return
         if await self._compute.run_own(self._models.is_much_worse, part, models):
             lead = trained - min(model.push.trained if model.push else 0 for model in models)
-            own, keeper = self._hooks.own_part(), self._context.keeper
-            self.diluted = await keeper.abandon(own, self._compute, steps=max(1, lead))
+            own, checkpoints = self._hooks.own_part(), self._context.checkpoints
+            self.diluted = await checkpoints.abandon(own, self._compute, steps=max(1, lead))
             log.warning("%s", *self.warnings)
 
     @property

@@ -9,7 +9,7 @@ from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.learner.learner import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
-from murmura.swarm.script.thread import Company
+from murmura.swarm.script.thread import GroupStatus
 from murmura.swarm.whole_model.script import ScriptMode
 
 
@@ -26,9 +26,9 @@ class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):
         self._thread.free.set()
 
     @property
-    def company(self) -> Company:
-        friends = self.progress().peers - 1
-        return Company(friends=friends, own_steps=self._learner.trained)
+    def group_status(self) -> GroupStatus:
+        peers = self.progress().peers - 1
+        return GroupStatus(peers=peers, own_steps=self._learner.trained)
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
         super()._trained(trained, evaluation)

@@ -25,6 +25,7 @@ from typing import Any, Final, TypeVar, cast
 import outcome
 import trio
 
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError
 from murmura.swarm.hosting.batching import BatchQueue, Task
 from murmura.swarm.hosting.errors import BusyError, ClosedError, StepInterruptedError
@@ -64,6 +65,7 @@ class _Job(Task):
     asked_s: float
 
 
+@formerly(room_bytes="spare_bytes")
 class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     """`async with ComputeThread("compute", prepare=torch_threads(2)) as compute: await compute.run(fn, ...)`.
 
@@ -74,7 +76,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
       queue_max: waiting tasks; with one batch in work, the longest wait is about this many batches.
       batch_max: microbatches that may be computed together.
       device: that the volunteer wants, for `swarm.hosting.device`.
-      room_bytes: memory that may be used to save work.
+      spare_bytes: memory that may be used to save work.
     """
 
     def __init__(
@@ -86,10 +88,10 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         queue_max: int = 64,
         batch_max: int = 1,
         device: str = "cpu",
-        room_bytes: int = 0,
+        spare_bytes: int = 0,
     ) -> None:
         self.device = device
-        self.room_bytes = room_bytes
+        self.spare_bytes = spare_bytes
         self.stats = ComputeStats()
         self._prepare = prepare
         self._nice = nice

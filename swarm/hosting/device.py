@@ -125,9 +125,9 @@ def release_cache(device: str | torch.device) -> None:
         _backend().empty_cache()
 
 
-def room_for_more(device: str, room_bytes: int) -> int:
+def room_for_more(device: str, spare_bytes: int) -> int:
     """Return how much may be kept on a device to save work: of a GPU half of what is free, else what the volunteer gives."""
-    return room_bytes if device == "cpu" else free_bytes(device) // 2
+    return spare_bytes if device == "cpu" else free_bytes(device) // 2
 
 
 def device_of(module: nn.Module) -> torch.device:

@@ -11,6 +11,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.quota import Quota
@@ -62,13 +63,14 @@ class _NoOptimizer:
         return {}
 
 
+@formerly(room_bytes="spare_bytes")
 class Learner:
     """A model, its optimizer and schedule, and the batches it learns from.
 
     Args:
       seed: the seed of the initial weights: the run's if all peers start alike, else the peer's
         own.
-      room_bytes: host memory for activations, if known. A GPU's is measured.
+      spare_bytes: host memory for activations, if known. A GPU's is measured.
     """
 
     def __init__(
@@ -79,7 +81,7 @@ class Learner:
         *,
         seed: int,
         device: str = "cpu",
-        room_bytes: int | None = None,
+        spare_bytes: int | None = None,
     ) -> None:
         self._run = run
         self._task = task
@@ -94,7 +96,7 @@ class Learner:
         self._writing = Turns()
         optimizer = _NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
-        self._microbatches = Microbatches(run, self.hosted, task.at_once, room_bytes)
+        self._microbatches = Microbatches(run, self.hosted, task.at_once, spare_bytes)
         module = self.hosted.module
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
 

@@ -26,17 +26,17 @@ class Microbatches:
 
     Args:
       samples_max: the task's own limit, which applies when the free memory is unknown.
-      room_bytes: host memory for activations.
+      spare_bytes: host memory for activations.
     """
 
     def __init__(
-        self, run: RunSpec, hosted: HostedModule, samples_max: int | None, room_bytes: int | None
+        self, run: RunSpec, hosted: HostedModule, samples_max: int | None, spare_bytes: int | None
     ) -> None:
         self._hosted = hosted
         self._samples_max = samples_max
         self._tokens_max: int | None = None
         self._last_samples = 1
-        on_cpu, budget = hosted.device.type == "cpu", room_bytes
+        on_cpu, budget = hosted.device.type == "cpu", spare_bytes
         if not on_cpu:  # half of what the gradient leaves, because memory fragments
             budget = max(0, free_bytes(hosted.device) - hosted.flat.nbytes) // 2
         if isinstance(hosted.module, StageModule):

@@ -41,7 +41,7 @@ def personalize(
     folder: Path,
     *,
     device: str = "cpu",
-    room_bytes: int | None = None,
+    spare_bytes: int | None = None,
     evaluated: Callable[[Validation], None] = lambda validation: None,
 ) -> Personal:
     """Train on the member's own data, at most as much as the run does. Raises DataError.
@@ -53,7 +53,7 @@ def personalize(
     quota, batch = task.quota, run.training.batch
     assert quota is not None
     batches = task.batches(0, salt=b"")
-    learner = Learner(run, task, batches, seed=run.seed, device=device, room_bytes=room_bytes)
+    learner = Learner(run, task, batches, seed=run.seed, device=device, spare_bytes=spare_bytes)
     views = learner.hosted.layout.views
     with torch.no_grad():
         for name, view in views(learner.flat).items():

@@ -53,9 +53,9 @@ _Place: TypeAlias = tuple[PeerID, int, int, _Kept]
 """Trainer, step, microbatch and kind. A computation may finish after the next step has started."""
 
 
-def room_for_transfers(run: RunSpec, room_bytes: int) -> int:
+def room_for_transfers(run: RunSpec, spare_bytes: int) -> int:
     """Return the transfer cache's share of the memory for caches."""
-    return room_bytes // _SHARE if pipeline_of(run).direct else 0
+    return spare_bytes // _SHARE if pipeline_of(run).direct else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class DirectTransfer:
 
     Args:
       is_member: Tensors are served only to members, and fetched only from them.
-      room_bytes: The size of the cache.
+      spare_bytes: The size of the cache.
       push_s: The timeout of a push.
     """
 
@@ -98,14 +98,14 @@ class DirectTransfer:
         caller: Caller,
         *,
         is_member: Callable[[PeerID], bool],
-        room_bytes: int,
+        spare_bytes: int,
         push_s: float,
     ) -> None:
         self.used_bytes = 0
         self._me = me
         self._caller = caller
         self._is_member = is_member
-        self._room_bytes = room_bytes
+        self._spare_bytes = spare_bytes
         self._cache: dict[_Place, EncodedTensor] = {}
         self._push_s = push_s
         self._nursery: trio.Nursery | None = None
@@ -129,7 +129,7 @@ class DirectTransfer:
         place = trainer, work.step, work.microbatch, what
         self._drop(place)
         size = _size(encoded)
-        if self.used_bytes + size > self._room_bytes:
+        if self.used_bytes + size > self._spare_bytes:
             return False
         self._cache[place] = encoded
         self.used_bytes += size

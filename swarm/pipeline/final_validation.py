@@ -35,7 +35,9 @@ class FinalValidation:
         """A result is still expected soon."""
         self.loss: float | None = None
 
-    async def run(self, peer: PipelinePeer, rng: random.Random, keeper: CheckpointStore) -> None:
+    async def run(
+        self, peer: PipelinePeer, rng: random.Random, checkpoints: CheckpointStore
+    ) -> None:
         """Wait for the last step, then evaluate on random routes until one succeeds."""
         if not self.pending:
             return
@@ -43,8 +45,8 @@ class FinalValidation:
         for attempt in itertools.count(1):
             self.loss = await _evaluate(peer, rng)
             if self.loss is not None:
-                keeper.best.record(Validation(peer.run_spec.training.steps, self.loss))
-                await keeper.save_best()
+                checkpoints.best.record(Validation(peer.run_spec.training.steps, self.loss))
+                await checkpoints.save_best()
                 self.pending = False
                 return
             self.pending = attempt < _PENDING_ATTEMPTS

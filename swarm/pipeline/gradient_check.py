@@ -26,8 +26,8 @@ from murmura.protocols.pipeline.view import View, ids_of
 from murmura.swarm.averaging.butterfly import part_slices
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.recompute import Replay
 from murmura.swarm.pipeline.reduction import ReducedGradient, Reduction
-from murmura.swarm.pipeline.replay import Replay
 from murmura.swarm.pipeline.sketch import Sketcher
 from murmura.swarm.pipeline.trainer_shell import TrainerShell
 

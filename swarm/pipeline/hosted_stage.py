@@ -51,18 +51,18 @@ class LossResult:
     """The (B, T, C) gradient of the sum of `losses`, or None if this is also the first stage."""
 
 
-def open_stage(run: RunSpec, stage: int, device: str, room_bytes: int = 0) -> HostedStage:
+def open_stage(run: RunSpec, stage: int, device: str, spare_bytes: int = 0) -> HostedStage:
     """Build a stage on the requested device. Raises DeviceError.
 
     Args:
-      room_bytes: Host memory for activations; a GPU uses its own. Half is for the running call, and half for cached
+      spare_bytes: Host memory for activations; a GPU uses its own. Half is for the running call, and half for cached
         forward passes.
     """
     found = find_device(device)
     hosted = HostedStage(run, stage, found)
     if found != "cpu":  # half of what the accumulator and one call's gradient leave
-        room_bytes = max(0, room_for_more(found, room_bytes) - hosted.flat.nbytes)
-    hosted.kept.room_bytes = hosted.module.activation_budget = room_bytes // 2
+        spare_bytes = max(0, room_for_more(found, spare_bytes) - hosted.flat.nbytes)
+    hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
     return hosted
 
 
@@ -75,9 +75,9 @@ class HostedStage(HostedModule):
     module: StageModule
 
     def __init__(
-        self, run: RunSpec, stage: int, device: str = "cpu", *, room_bytes: int = 0
+        self, run: RunSpec, stage: int, device: str = "cpu", *, spare_bytes: int = 0
     ) -> None:
-        self.kept = KeptForwards(room_bytes)
+        self.kept = KeptForwards(spare_bytes)
         self.run = run
         self.stage = stage
         self.is_first = stage == 0
@@ -101,10 +101,10 @@ class HostedStage(HostedModule):
 
     def _use_less(self) -> bool:
         """Reduce memory use: cache fewer forward passes, then none, then compute fewer sequences at once, then recompute layers."""
-        if self.kept.room_bytes:
-            self.kept.room_bytes = self.kept.used_bytes // 2
+        if self.kept.spare_bytes:
+            self.kept.spare_bytes = self.kept.used_bytes // 2
             self.kept.clear()
-            log.warning("out of memory, caching fewer activations: bytes=%d", self.kept.room_bytes)
+            log.warning("out of memory, caching fewer activations: bytes=%d", self.kept.spare_bytes)
         elif (rows := self._rows_max or pipeline_of(self.run).sequences) > 1:
             self._rows_max = rows // 2
             log.warning("out of memory: samples_at_once=%d device=%s", rows // 2, self.device)

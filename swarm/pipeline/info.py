@@ -21,7 +21,7 @@ JOURNAL: Final = "records.msgpack"
 """The file of decided records, in the run's directory."""
 
 
-def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
+def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
     """Reject a requested stage that the run does not have."""
     stages = pipeline_of(run).stages
     if node_options.stage is not None and node_options.stage >= stages:
@@ -141,7 +141,7 @@ INFO: Final = ModeInfo(
             unit=Unit.BYTES,
         ),
     ),
-    check_wishes=check_wishes,
+    check_node_options=check_node_options,
     check_data=check_data,
     forecast=forecast,
     load=load,

@@ -21,11 +21,11 @@ class KeptForwards:
     """Keeps each forward pass that fits, until its backward pass runs or the parameters change.
 
     Args:
-      room_bytes: The size of the cache; 0 disables it.
+      spare_bytes: The size of the cache; 0 disables it.
     """
 
-    def __init__(self, room_bytes: int) -> None:
-        self.room_bytes = room_bytes
+    def __init__(self, spare_bytes: int) -> None:
+        self.spare_bytes = spare_bytes
         self.used_bytes = 0
         self._forwards: dict[Hashable, _Forward] = {}
         self._sizes: dict[int, int] = {}
@@ -33,7 +33,7 @@ class KeptForwards:
 
     def has_room(self, x: Tensor) -> bool:
         """Return whether the activations of `x` fit in the cache, as far as their size is known."""
-        return self.used_bytes + self._sizes.get(_tokens(x), 1) <= self.room_bytes
+        return self.used_bytes + self._sizes.get(_tokens(x), 1) <= self.spare_bytes
 
     def add(self, key: Hashable, x: Tensor, compute: Callable[[Tensor], Tensor]) -> Tensor:
         """Return `compute(x)`, and cache its graph if it fits."""

@@ -17,7 +17,7 @@ from murmura.swarm.pipeline.shapes import input_spec, target_spec
 
 _STEPS: Final = 2
 """The first step allocates the optimizer's state."""
-_ROOM_BYTES: Final = 1 << 40
+_SPARE_BYTES: Final = 1 << 40
 """One microbatch's activations fit on any machine that can hold the stage."""
 
 
@@ -28,7 +28,7 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     """
     pipeline = pipeline_of(run)
     for stage in range(pipeline.stages):
-        hosted = open_stage(run, stage, device, _ROOM_BYTES)
+        hosted = open_stage(run, stage, device, _SPARE_BYTES)
         microbatch_s = 1 / rate(_microbatch(hosted), seconds / pipeline.stages)
         step_s = min(_step_s(hosted) for _ in range(_STEPS))
         del hosted  # two stages may not fit

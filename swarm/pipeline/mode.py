@@ -125,7 +125,7 @@ class PipelineMode:
         self._goes_back = False
         """This membership has ended, and the next one resumes from disk."""
         self._initial: InitialState | None = None
-        self._superseded = Superseded(context.keeper, context.contributions)
+        self._superseded = Superseded(context.checkpoints, context.contributions)
 
     @property
     def limits(self) -> Limits:
@@ -144,7 +144,7 @@ class PipelineMode:
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        context, node_options = self._context, self._context.wishes
+        context, node_options = self._context, self._context.options
         fresh = not self._begun or self._goes_back or self._given_up is not None
         restart = await self._from_disk() if fresh else None
         self._goes_back = False
@@ -223,7 +223,7 @@ class PipelineMode:
         with trio.move_on_after(_BACK_REST_S):
             await peer.come_to_rest()
         for part in self.parts():
-            await self._context.keeper.offer(part, resources.compute, last=True)
+            await self._context.checkpoints.offer(part, resources.compute, last=True)
         if await self._from_disk() is None:
             log.warning("the run must roll back, but this node has no checkpoint")
             await trio.sleep_forever()
@@ -255,7 +255,7 @@ class PipelineMode:
         ledger = peer.ledger if peer is not None else None
         member = ledger.member if ledger is not None else None
         diverged = peer.diverged if peer is not None else ""
-        role = "" if peer is None else "trains" if not self._context.wishes.host else "joins"
+        role = "" if peer is None else "trains" if not self._context.options.host else "joins"
         return Progress(
             in_run=self._last is not None,
             role=f"stage {member.stage}" if member is not None else role,
@@ -354,7 +354,7 @@ class PipelineMode:
         merge, dtype = merge_of(options), str(options.get("dtype", ""))
         try:
             if options.get("best"):
-                store = self._context.keeper.best
+                store = self._context.checkpoints.best
                 return await export_best(peer, resources, store, path, merge=merge, dtype=dtype)
             return await export_run(peer, resources, path, merge=merge, dtype=dtype)
         except FetchError as error:
@@ -391,44 +391,44 @@ class PipelineMode:
         )
 
     def _hooks(self) -> PeerHooks:
-        life = self._context.life
+        lifecycle = self._context.lifecycle
         return PeerHooks(
             record_learned=self._record_learned,
             syncing=self._syncing,
-            serving=lambda reason: life.has_state(self.name, reason),
+            serving=lambda reason: lifecycle.has_state(self.name, reason),
             left=self._left.set,
             refuses_work=self._context.refuses_work,
             stepped=self._stepped,
             fetch_weights=self._context.fetch_weights,
             on_disk=self._on_disk,
             before_step=self._before_step,
-            best_part=functools.partial(served_part, self._context.keeper.best),
+            best_part=functools.partial(served_part, self._context.checkpoints.best),
         )
 
     def _before_step(self, hosted: HostedStage, record: Record) -> None:
-        retain_stage(self._context.keeper.best, hosted, record)
+        retain_stage(self._context.checkpoints.best, hosted, record)
         if (generation := self._generation) is not None:
             generation.server.before_step(hosted)
 
     async def _on_disk(self, stage: int, record: Record) -> Mapping[str, Tensor] | None:
         """Return a stage's checkpoint after a record, if this node has it. The term and step identify the state."""
-        keeper = self._context.keeper
-        for checkpoint in await keeper.scan(self._spec.steps):
+        checkpoints = self._context.checkpoints
+        for checkpoint in await checkpoints.scan(self._spec.steps):
             manifest = checkpoint.manifest
             if manifest.part == part_name(stage) and manifest.order == (record.epoch, record.step):
-                return await keeper.load(checkpoint, None)
+                return await checkpoints.load(checkpoint, None)
         return None
 
     async def _from_disk(self) -> RestartOptions | None:
         """Return what this node can resume from, or None if there is nothing or it must start from scratch."""
-        node_options, keeper = self._context.wishes, self._context.keeper
+        node_options, checkpoints = self._context.options, self._context.checkpoints
         if not node_options.host or node_options.begin_anew:
             return None
         # Verify checkpoints before offering them, because others will depend on them.
         verified = [
             checkpoint
-            for checkpoint in await keeper.scan(self._spec.steps)
-            if await keeper.load(checkpoint, None) is not None
+            for checkpoint in await checkpoints.scan(self._spec.steps)
+            if await checkpoints.load(checkpoint, None) is not None
         ]
         folder = self._context.folder
         run = RunID(self._run.origin.digest)
@@ -440,7 +440,7 @@ class PipelineMode:
         async def load(claim: Offer) -> Mapping[str, Tensor] | None:
             step = found.steps[claim.lineage]
             self._steps_lately[step.step] = step
-            return await keeper.load(found.checkpoints[claim.root], None)
+            return await checkpoints.load(found.checkpoints[claim.root], None)
 
         claims = found.disk.claims
         log.info("found checkpoints: newest_step=%s", claims[0].step if claims else None)
@@ -466,7 +466,7 @@ class PipelineMode:
         if self._resources is not None:
             part = dataclasses.replace(part, facts=self._facts, cadence_bytes=self._cadence_bytes)
             last = part.version >= self._spec.steps  # no later checkpoint will follow
-            await self._context.keeper.offer(part, self._resources.compute, last=last)
+            await self._context.checkpoints.offer(part, self._resources.compute, last=last)
 
     def _facts(self, version: int) -> PartFacts:
         """Return a checkpoint's metadata. It includes the record that committed the step, which identifies the history."""
@@ -477,7 +477,7 @@ class PipelineMode:
 
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the data and start training. Without data, this node still hosts its stage."""
-        node_options = self._context.wishes
+        node_options = self._context.options
         if not node_options.train:
             return
         load = functools.partial(
@@ -506,11 +506,11 @@ class PipelineMode:
             nursery.start_soon(
                 self._score.run, lambda: score_answers(self._run, text, client, self._run_s)
             )
-            await self._final.run(peer, self._context.rng, self._context.keeper)
+            await self._final.run(peer, self._context.rng, self._context.checkpoints)
 
     def _syncing(self, reason: str) -> None:
         """Called when a stage's state must be loaded, and when this node has been evicted."""
-        self._context.life.needs_state(self.name, reason)
+        self._context.lifecycle.needs_state(self.name, reason)
         self._note_membership()
 
     def _note_membership(self) -> None:
@@ -570,7 +570,7 @@ class PipelineMode:
         self._context.contributions.accept(record.step, samples)
 
     def _record_validation(self, record: Record) -> None:
-        store = self._context.keeper.best
+        store = self._context.checkpoints.best
         # Members agree on the best step only if all forget the steps that were rolled back.
         is_current = self._peer is not None and self._peer.ledger.record == record
         if is_current and not record.commits_step:
@@ -583,7 +583,7 @@ class PipelineMode:
         self._given_up = self._came_with = None
         if is_of_history(record, came_with.epoch, 0):
             return
-        where = self._context.keeper.put_aside()
+        where = self._context.checkpoints.put_aside()
         self._journal.put_aside()
         self._steps_lately.clear()
         self._gave_up = (

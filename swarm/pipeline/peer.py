@@ -97,18 +97,18 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.best import BEST_PREFIX
 from murmura.swarm.pipeline.committing import Committing
 from murmura.swarm.pipeline.direct_transfer import DirectTransfer, room_for_transfers
-from murmura.swarm.pipeline.doubts import Doubts
-from murmura.swarm.pipeline.farewell import Farewell
 from murmura.swarm.pipeline.gradient_check import GradientCheck
 from murmura.swarm.pipeline.hooks import PeerHooks
 from murmura.swarm.pipeline.hosted_stage import HostedStage
+from murmura.swarm.pipeline.last_record import LastRecord
 from murmura.swarm.pipeline.merging import HistoryEndsError, Merging
 from murmura.swarm.pipeline.pinned import PINNED_PREFIX
+from murmura.swarm.pipeline.probing import Prober
 from murmura.swarm.pipeline.progress import ProgressService
 from murmura.swarm.pipeline.reduction import Reduction
 from murmura.swarm.pipeline.restarting import Restarting, RestartOptions
 from murmura.swarm.pipeline.rollback import Rollback
-from murmura.swarm.pipeline.second_opinion import SpotChecker
+from murmura.swarm.pipeline.spot_check import SpotChecker
 from murmura.swarm.pipeline.stage_host import HostCounters, StageHost
 from murmura.swarm.pipeline.stage_state import StageState, StateOwner
 from murmura.swarm.pipeline.tally_host import TallyHost
@@ -214,14 +214,14 @@ class PipelinePeer:
             handle=self._dispatch, wake_at_s=self._next_wake_s, tick=self._tick
         )
         self._contacts: tuple[PeerID, ...] = ()
-        self._doubts = Doubts(
+        self._prober = Prober(
             caller, down=lambda peer: self.feed(PeerDown(trio.current_time(), peer))
         )
-        self._farewell = Farewell(me, caller, rng)
+        self._last_record = LastRecord(me, caller, rng)
         self._last: Record | None = None
         self._beginning = False
         """The checkpoint from which this node resumes is being loaded."""
-        self._saying_farewell = False
+        self._sending_last_record = False
         self._stopping = False
         self._moved_on = trio.Event()
         """Set and replaced when a record is learned or the ledger is replaced."""
@@ -266,7 +266,7 @@ class PipelinePeer:
             me,
             caller,
             is_member=lambda peer: peer in self.ledger.view,
-            room_bytes=room_for_transfers(run, compute.room_bytes),
+            spare_bytes=room_for_transfers(run, compute.spare_bytes),
             push_s=run.deadlines.ceiling_s + transfer_s(run),
         )
         self.reduction = Reduction(
@@ -376,7 +376,7 @@ class PipelinePeer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.state.settled)
             if self.ledger.member is not None:  # a released member has already done this
-                nursery.start_soon(self._farewell.say)
+                nursery.start_soon(self._last_record.say)
 
     def contacts_found(self, peers: Sequence[PeerID]) -> None:
         """Record possible members that the DHT or the transport has found."""
@@ -401,7 +401,7 @@ class PipelinePeer:
         """Handle one cast of the `ledger` service. A call is a probe, and gets an empty reply."""
         if incoming.message is not None:
             message = decode_message_untrusted(incoming.message)
-            self._doubts.heard(incoming.peer)
+            self._prober.heard(incoming.peer)
             self._take(incoming.peer, message)
         return Answer()
 
@@ -489,7 +489,7 @@ class PipelinePeer:
 
     def _look_into(self, peer: PeerID, *, may_be_slow: bool = False) -> None:
         if self._nursery is not None and not self._over and peer != self.me:
-            self._doubts.look_into(peer, self._nursery, may_be_slow=may_be_slow)
+            self._prober.look_into(peer, self._nursery, may_be_slow=may_be_slow)
 
     def _found_false(self, peer: PeerID) -> None:
         self.found_false += 1
@@ -656,7 +656,7 @@ class PipelinePeer:
 
     def _learned(self, record: Record) -> None:
         before = self._last.members if self._last is not None else ()
-        self._farewell.learned(record, before)
+        self._last_record.learned(record, before)
         self._last = record
         self._note_move()
         if self.ledger.member is not None:  # the record names the current incarnation
@@ -718,13 +718,13 @@ class PipelinePeer:
     def _leave(self) -> None:
         if self._nursery is None:
             self.hooks.left()
-        elif not self._saying_farewell:
-            self._saying_farewell = True
+        elif not self._sending_last_record:
+            self._sending_last_record = True
             self.feed(NodeLeaves(trio.current_time()))
-            self._nursery.start_soon(self._say_farewell)
+            self._nursery.start_soon(self._send_last_record)
 
-    async def _say_farewell(self) -> None:
-        await self._farewell.say()
+    async def _send_last_record(self) -> None:
+        await self._last_record.say()
         self.hooks.left()
 
     # --- the stage ---

@@ -18,8 +18,8 @@ from murmura.protocols.core import Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.pipeline.companions import Companions, decides_after
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.former_members import FormerMembers, decides_after
 from murmura.protocols.pipeline.restart import Phase, Restart
 from murmura.protocols.pipeline.restart_events import (
     Begin,
@@ -117,18 +117,18 @@ def read_disk(
             steps[offer.lineage] = record
     committed = sorted(steps.values(), key=lambda record: (record.epoch, record.index))
     newest = committed[-1] if committed else None
-    companions = Companions(since=committed[0] if committed else None)
+    former_members = FormerMembers(since=committed[0] if committed else None)
     members: dict[int, tuple[Member, ...]] = {}
     try:
         for record in read_journal(journal):
             members[record.epoch] = record.members
-            companions.add(record)
+            former_members.add(record)
             if newest is None or (record.epoch, record.index) > (newest.epoch, newest.index):
                 newest = record
     except (OSError, SchemaError, ValueError) as error:
         log.warning("the journal cannot be read to its end: %s", error)
     for record in committed:  # these also name members, in case the journal is lost
-        companions.add(record)
+        former_members.add(record)
     if newest is None or not (offers or decides_after(newest, me)):
         return None
     kept, problem = _kept(folder / VOTE, run)
@@ -136,7 +136,7 @@ def read_disk(
     disk = Disk(
         newest=newest,
         before=tuple(member.peer for member in members.get(before, ())),
-        others=companions.peers,
+        others=former_members.peers,
         claims=tuple(offers), vote=kept.vote, may_vote=not problem,
         incarnation=kept.incarnation,
     )  # fmt: skip

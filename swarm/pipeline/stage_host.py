@@ -369,7 +369,7 @@ class StageHost(TallyHost):
     def _kept_as(self, peer: PeerID, call: WorkCall) -> Hashable | None:
         """Return the cache key of a forward pass whose trainer holds a lease, and so will return with a gradient."""
         held_out = call.microbatch >= pipeline_of(self.run).microbatches
-        if held_out or not self.stage.kept.room_bytes:
+        if held_out or not self.stage.kept.spare_bytes:
             return None
         refused = self._why_not_entitled(peer, call.grant, call.step, bit_of(call.microbatch))
         return (peer, call.microbatch) if refused is None else None

@@ -374,8 +374,8 @@ class StageState:
         if self._hooks.fetch_weights is not None:
             await self._hooks.fetch_weights(stage_cut(self._run_spec, stage))
         compute = self._compute
-        room_bytes = compute.room_bytes - room_for_transfers(self._run_spec, compute.room_bytes)
-        return await compute.run_own(open_stage, self._run_spec, stage, compute.device, room_bytes)
+        spare_bytes = compute.spare_bytes - room_for_transfers(self._run_spec, compute.spare_bytes)
+        return await compute.run_own(open_stage, self._run_spec, stage, compute.device, spare_bytes)
 
     async def _build(self, stage: int) -> None:
         """Build the stage's module with the run's initial weights."""

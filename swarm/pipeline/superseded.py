@@ -29,8 +29,8 @@ def parted_at(newest: Record, term: int, step: int) -> int | None:
 class Superseded:
     """Removes the discarded steps from the contributions, and keeps their last checkpoint."""
 
-    def __init__(self, keeper: CheckpointStore, contributions: Ledger) -> None:
-        self._keeper = keeper
+    def __init__(self, checkpoints: CheckpointStore, contributions: Ledger) -> None:
+        self._checkpoints = checkpoints
         self._contributions = contributions
         self._newest: Record | None = None
         self._new_term = trio.Event()
@@ -57,13 +57,15 @@ class Superseded:
     async def _keep(self, newest: Record, compute: ComputeThread) -> None:
         """The other stages of a superseded step may be on a node that has not returned yet."""
         latest: dict[str, Checkpoint] = {}
-        for checkpoint in await self._keeper.scan():
+        for checkpoint in await self._checkpoints.scan():
             latest.setdefault(checkpoint.manifest.part, checkpoint)
         for checkpoint in latest.values():
             shared = parted_at(newest, *checkpoint.manifest.order)
             steps = 0 if shared is None else checkpoint.manifest.version - shared
-            if steps > 1 and (part := await _loaded(self._keeper, checkpoint)):
-                self.warnings = (_notice(await self._keeper.abandon(part, compute, steps=steps)),)
+            if steps > 1 and (part := await _loaded(self._checkpoints, checkpoint)):
+                self.warnings = (
+                    _notice(await self._checkpoints.abandon(part, compute, steps=steps)),
+                )
                 log.warning("%s", *self.warnings)
 
 
@@ -80,8 +82,8 @@ def _notice(item: Abandoned) -> str:
     )
 
 
-async def _loaded(keeper: CheckpointStore, checkpoint: Checkpoint) -> Part | None:
-    if (tensors := await keeper.load(checkpoint, None)) is None:
+async def _loaded(checkpoints: CheckpointStore, checkpoint: Checkpoint) -> Part | None:
+    if (tensors := await checkpoints.load(checkpoint, None)) is None:
         return None
     manifest = checkpoint.manifest
     facts = PartFacts(

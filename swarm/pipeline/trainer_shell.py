@@ -66,8 +66,8 @@ from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.direct_transfer import EncodedTensor
 from murmura.swarm.pipeline.progress import while_progressing
 from murmura.swarm.pipeline.push_support import PushSupport
-from murmura.swarm.pipeline.second_opinion import Answered, SpotChecker
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
+from murmura.swarm.pipeline.spot_check import Answered, SpotChecker
 
 log = logging.getLogger(__name__)
 

@@ -73,10 +73,10 @@ def model_spec(optimizer: torch.optim.Optimizer) -> ScriptModelSpec:
 
 
 @dataclass(frozen=True, slots=True)
-class Company:
+class GroupStatus:
     """The peers with which a script trains."""
 
-    friends: int = 0
+    peers: int = 0
     """The number of other members."""
     steps_to_average: int | None = None
     """Local steps until the next round; None if none is scheduled."""

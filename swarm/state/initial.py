@@ -61,7 +61,7 @@ PREFIX: Final = "start/"
 _AGAIN_S: Final = 1.0
 _CALL_S: Final = 10.0
 _SNAPSHOTS_MAX: Final = 3
-_LIARS_MAX: Final = 3
+_FAULTY_MAX: Final = 3
 _GROUPS_MAX: Final = 4096
 """Each costs a hash of some kilobytes. All but one of 1,000 are tried, all but three of 20."""
 _CLAIMED_MAX: Final = 1024
@@ -385,7 +385,7 @@ def find_list(start: StartSpec, own: Files, claims: Sequence[Files]) -> Files | 
     without: where each peer has a model of its own, ours of that step is another one than what is named.
     """
     groups: Iterator[Sequence[Files]] = ([claim] for claim in claims)
-    for count in range(min(len(claims), _LIARS_MAX) + 1):
+    for count in range(min(len(claims), _FAULTY_MAX) + 1):
         groups = itertools.chain(groups, itertools.combinations(claims, len(claims) - count))
     for group in itertools.islice(groups, _GROUPS_MAX):
         merged = {part: sha256 for claim in group for part, sha256 in claim.items()}

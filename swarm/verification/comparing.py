@@ -140,7 +140,7 @@ class Comparing:
     async def _find(self, inquiry: _Inquiry, peer: PeerID, chunk: int) -> WireTensor | None:
         """Return a chunk as a member submitted it: from here, the accuser, its sender or its owner."""
         kept, check = inquiry.kept, inquiry.check
-        if (found := kept.handed_in(peer, chunk)) is not None:
+        if (found := kept.submitted(peer, chunk)) is not None:
             return found
         wanted = ChunkWanted(check.place, kept.members.index(peer), chunk)
         # The member under audit has a motive to stall, so it is asked last.

@@ -92,7 +92,7 @@ class Kept:
             if found != self.hash_of(peer, chunk):
                 yield chunk
 
-    def handed_in(self, peer: PeerID, chunk: int) -> WireTensor | None:
+    def submitted(self, peer: PeerID, chunk: int) -> WireTensor | None:
         """Return a chunk as a member has handed it in, if it was we, or if it was sent to us."""
         if peer == self.me:
             return to_wire(self.vector[self.owned[chunk][1]])
@@ -106,20 +106,20 @@ class Kept:
         """Return the members whose numbers count."""
         return [peer for peer, weight in zip(self.members, self.weights, strict=True) if weight]
 
-    def is_summed_wrongly(self, chunk: int, handed_in: Sequence[Tensor], *, within: float) -> bool:
+    def is_summed_wrongly(self, chunk: int, submitted: Sequence[Tensor], *, within: float) -> bool:
         """Tell whether the mean of a chunk is another one than that of what `used` members handed in. On a codec thread."""
         assert self.mean is not None
         found = self.mean[self.owned[chunk][1]]
         true = torch.empty_like(found)
         total, counted = sum(self.weights), filter(None, self.weights)
-        clipped_mean(handed_in, [weight / total for weight in counted], out=true)
+        clipped_mean(submitted, [weight / total for weight in counted], out=true)
         if torch.equal(true, found):
             return False
-        usual = sorted(float(vector.norm()) for vector in handed_in)[len(handed_in) // 2]
+        usual = sorted(float(vector.norm()) for vector in submitted)[len(submitted) // 2]
         return not float((found - true).norm()) <= within * usual
 
-    def differs(self, chunk: int, handed_in: WireTensor, vector: Tensor, *, within: float) -> bool:
+    def differs(self, chunk: int, submitted: WireTensor, vector: Tensor, *, within: float) -> bool:
         """Tell whether a chunk is farther from the true vector than machines are apart. On a codec thread."""
         true = vector[self.owned[chunk][1]].to(torch.float64)
-        away = (from_wire(handed_in).to(torch.float64) - true).norm()
+        away = (from_wire(submitted).to(torch.float64) - true).norm()
         return not float(away) <= within * float(vector.norm())

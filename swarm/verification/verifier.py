@@ -45,8 +45,8 @@ from murmura.protocols.verification.messages import (
     place_of,
     sum_matter,
 )
-from murmura.protocols.verification.words import Word, digest, is_signed, sign
-from murmura.swarm.averaging.notary import NotCommittedError
+from murmura.protocols.verification.statements import SignedStatement, digest, is_signed, sign
+from murmura.swarm.averaging.commitments import NotCommittedError
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal, WireTensor
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
@@ -70,7 +70,7 @@ class Verifier:
 
     Args:
       signed: a file of this run's, that outlives the node.
-      handed_in: returns the name of the state that our vector began with, and the local steps that are in it.
+      submitted: returns the name of the state that our vector began with, and the local steps that are in it.
       recompute: returns what a peer hands in after so many steps from a state of this name; None when that is not here any more.
       steps_min: returns how many local steps a member has to hand in with a vector of this version: else its place in the run
         would cost a newcomer nothing.
@@ -93,7 +93,7 @@ class Verifier:
         signed: Path,
         validators: int,
         steps_max: int,
-        handed_in: Callable[[], tuple[bytes, int]],
+        submitted: Callable[[], tuple[bytes, int]],
         recompute: Callable[[bytes, PeerID, int], Awaitable[Tensor | None]],
         proven: Callable[[bytes], None],
         judges: Callable[[], Collection[PeerID]] = tuple,
@@ -110,7 +110,7 @@ class Verifier:
         self._signed = SignedPlaces(signed)
         self._steps_min = steps_min
         self._steps_max = steps_max
-        self._handed_in = handed_in
+        self._submitted = submitted
         self._comparing = Comparing(signer.peer_id, caller, codec, recompute)
         self._proven = proven
         self._judges = judges
@@ -222,7 +222,7 @@ class Verifier:
     ) -> Kept:
         """Commit to a vector. Raises NotCommittedError, naming ourselves."""
         members = tuple(member.peer for member in exchange.members)
-        base, steps = self._handed_in()
+        base, steps = self._submitted()
         steps_min = self._steps_min(exchange.version)
         if steps < steps_min:
             raise NotCommittedError(self._signer.peer_id, "has trained too little")
@@ -321,7 +321,10 @@ class Verifier:
     def take_sum(
         self, exchange: StartExchange | FetchMean, peer: PeerID, found: bytes, signature: bytes
     ) -> bool:
-        place, word = place_of(exchange.round_id, exchange.exchange), Word(found, signature)
+        place, word = (
+            place_of(exchange.round_id, exchange.exchange),
+            SignedStatement(found, signature),
+        )
         if not is_signed(word, peer, self._run, sum_matter(place), self._verify):
             return False
         kept = self._kept.get(place)
@@ -384,7 +387,7 @@ class Verifier:
         kept = self._kept.get(wanted.place)
         known = kept is not None and wanted.member < len(kept.members)
         if kept is not None and known and wanted.chunk < len(kept.owned):
-            found = kept.handed_in(kept.members[wanted.member], wanted.chunk)
+            found = kept.submitted(kept.members[wanted.member], wanted.chunk)
             if found is not None:
                 return found
         raise Refusal("not-here", "this peer does not have that chunk")

@@ -6,7 +6,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import NodeOptions
 
 
-def check_wishes(run: RunSpec, node_options: NodeOptions) -> None:
+def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
     """Refuse what means nothing where every peer has a whole model."""
     if node_options.stage is not None:
         raise ValueError(f"the run {run.name} has no stages: every peer has a whole model")

@@ -163,12 +163,14 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return "", model.learner.flat
 
     def _build_learner(
-        self, task: Task, batches: Batches, seed: int, wanted: str, room_bytes: int | None = None
+        self, task: Task, batches: Batches, seed: int, wanted: str, spare_bytes: int | None = None
     ) -> Learner:
         """Build the model on the device that the volunteer wants; on the compute thread. Raises DeviceError."""
         device = find_device(wanted)
         log.info("computing on %s", describe_device(device))
-        learner = Learner(self._run, task, batches, seed=seed, device=device, room_bytes=room_bytes)
+        learner = Learner(
+            self._run, task, batches, seed=seed, device=device, spare_bytes=spare_bytes
+        )
         learner.quota = task.quota if isinstance(task, TextTask) else None
         return learner
 
@@ -207,7 +209,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             self._kept = True
             try:
                 await nursery.start(self._peer.run)
-                self._context.life.has_state(self.name, "has loaded the model")
+                self._context.lifecycle.has_state(self.name, "has loaded the model")
                 self._tell_contacts()
                 self._score.wanted &= self._has_data
                 nursery.start_soon(self._score.run, self._score_answers)
@@ -230,7 +232,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             return
         with trio.move_on_after(_REGROUP_S):
             while (missing := context.members_known - len(self._claims)) > 0:
-                context.life.needs_state(self.name, f"waiting for members to restart: {missing}")
+                context.lifecycle.needs_state(
+                    self.name, f"waiting for members to restart: {missing}"
+                )
                 self._presence.look_now()
                 await trio.sleep(_LOOK_S)
 
@@ -238,7 +242,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """Read the data, claim a partition of it, and open the model. False when that cannot be."""
         if self._model is not None:
             return True
-        self._context.life.needs_state(self.name, "reading the data")
+        self._context.lifecycle.needs_state(self.name, "reading the data")
         try:
             task = self._task = await self._open_task()
             share = self._share = DataShare(self._context.me, self._presence, task)
@@ -246,11 +250,11 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 with trio.move_on_after(_FIRST_LOOK_S):
                     await self._looked.wait()
             self._claim()
-            self._context.life.needs_state(self.name, "loading the model")
+            self._context.lifecycle.needs_state(self.name, "loading the model")
             self._model = await self._open_model(task, share.batches(), resources)
             self._loaded_step = self._step or 0
             if self._run.validates and self._step == self._run.first_step:
-                self._context.life.needs_state(self.name, "evaluating the initial model")
+                self._context.lifecycle.needs_state(self.name, "evaluating the initial model")
                 learner = self._model.learner
                 self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
         except (DataError, DeviceError, StartMisfitError) as error:
@@ -268,7 +272,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """Raises DataError."""
         context, self._has_data = self._context, False
         task = await trio.to_thread.run_sync(
-            lambda: open_task(self._run, path=context.wishes.data, kept_in=context.folder)
+            lambda: open_task(self._run, path=context.options.data, kept_in=context.folder)
         )
         self._has_data = True
         if self._run.has_own_data:
@@ -280,10 +284,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         if self._has_data or not isinstance(self._run.data, TextSpec | OwnDataSpec):
             await trio.sleep_forever()
         await self._context.ended()
-        self._context.life.needs_state(self.name, "fetching the final model")
+        self._context.lifecycle.needs_state(self.name, "fetching the final model")
         try:
             task = await trio.to_thread.run_sync(task_without_data, self._run)
-            self._context.life.needs_state(self.name, "loading the model")
+            self._context.lifecycle.needs_state(self.name, "loading the model")
             self._model = await self._open_model(task, task.batches(0, salt=b""), resources)
         except (DataError, DeviceError, StartMisfitError) as error:
             self._problem = str(error)
@@ -309,7 +313,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """Record an evaluation, and copy its parameters (n,) if it is the best. On the compute thread."""
         assert self._model is not None
         views = self._model.learner.hosted.layout.views
-        self._context.keeper.best.retain_vector(
+        self._context.checkpoints.best.retain_vector(
             BestPart(WHOLE_MODEL, validation), parameters, views
         )
 
@@ -337,7 +341,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         if not wanted:
             return
         self._initial.members = lambda: tuple(self._claims)
-        self._initial.syncing = lambda reason: context.life.needs_state(self.name, reason)
+        self._initial.syncing = lambda reason: context.lifecycle.needs_state(self.name, reason)
         _, own = await resources.compute.run_own(state)
         tensors = await self._initial.tensors(expected_specs(own))
         await resources.compute.run_own(load, SpooledTensors({**own, **tensors}), start.step)
@@ -455,7 +459,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _write_best(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model with the lowest validation loss. Raises CheckpointRefusedError."""
-        store = self._context.keeper.best
+        store = self._context.checkpoints.best
         if (best := store.history.best) is None:
             raise ExportRefusedError("no model has been evaluated yet")
         load = functools.partial(store.load, BestPart(WHOLE_MODEL, best))

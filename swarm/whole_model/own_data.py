@@ -44,8 +44,8 @@ async def adopt_own_data(task: Task, context: RunContext) -> list[str]:
         raise DataError(f"cannot record the validation split: {error.strerror}") from error
     if has_changed:
         report.append("The validation data has changed, so the best model is reset")
-        context.keeper.best.rewind(-1)
-        await context.keeper.save_best()
+        context.checkpoints.best.rewind(-1)
+        await context.checkpoints.save_best()
     for line in report:
         log.info("own data: %s", line)
     return report

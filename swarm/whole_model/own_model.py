@@ -35,7 +35,7 @@ class OwnModel:
 
     def __init__(
         self,
-        keeper: CheckpointStore,
+        checkpoints: CheckpointStore,
         part: str,
         *,
         steps: int,
@@ -44,7 +44,7 @@ class OwnModel:
         extra: Mapping[str, Tensor] | None = None,
     ) -> None:
         self._extra = {f"extra/{name}": tensor for name, tensor in (extra or {}).items()}
-        self._keeper = keeper
+        self._checkpoints = checkpoints
         self._part = part
         self._steps = steps
         self._amended = amended
@@ -73,7 +73,7 @@ class OwnModel:
           base: the name of the state that it must have begun with.
           since: the fewest batches that it must have trained.
         """
-        written = [c for c in await self._keeper.scan() if c.manifest.part == self._part]
+        written = [c for c in await self._checkpoints.scan() if c.manifest.part == self._part]
         written = [c for c in written if c.manifest.version >= since]
         here = [c for c in written if own_note(c.manifest.note_bytes).base == base]
         found = [c for c in here if self._amended or c.manifest.version <= self._steps]
@@ -88,7 +88,7 @@ class OwnModel:
         for checkpoint in found:
             manifest = checkpoint.manifest
             self._epoch = max(self._epoch, manifest.epoch)
-            tensors = await self._keeper.load(checkpoint, expected_specs(own))
+            tensors = await self._checkpoints.load(checkpoint, expected_specs(own))
             if tensors is None:
                 continue
             trained = min(manifest.data_position, self._steps)
@@ -136,4 +136,6 @@ class OwnModel:
         if self._ended:  # the final model was rolled back or replaced, and has the same version
             self.new_epoch()
         self._ended = last
-        await self._keeper.offer(self.part(learner, OwnNote(averages=averages)), compute, last=last)
+        await self._checkpoints.offer(
+            self.part(learner, OwnNote(averages=averages)), compute, last=last
+        )

@@ -24,7 +24,7 @@ from murmura.protocols.verification.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from murmura.protocols.verification.words import sign
+from murmura.protocols.verification.statements import sign
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.exchange import Exchange, _hash, digest_of
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
@@ -59,7 +59,7 @@ def hands_in(attack: Callable[[], Attack], *, after: int = 0) -> Kind:
 
         def _work_of(self, peer: PeerID) -> Tensor:
             """All samples are public: whoever wants to hide among the honest can compute what they hand in."""
-            line, steps = self.handed_in()
+            line, steps = self.submitted()
             replayed = self.begin_again(line, peer)
             assert replayed is not None
             for _ in range(steps):

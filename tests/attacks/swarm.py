@@ -138,8 +138,8 @@ class Swarm:
         limits: dict[str, Any] = {"limits": Limits(body_bytes_max=1 << 24)}
         context = RunContext(
             run=RUN, signer=signer, verify=verify_signature, host=host, directory=None,  # type: ignore[arg-type]
-            wishes=NodeOptions(), founding=lambda: None, folder=self.folder, life=None,  # type: ignore[arg-type]
-            keeper=None,  # type: ignore[arg-type]
+            options=NodeOptions(), founding=lambda: None, folder=self.folder, lifecycle=None,  # type: ignore[arg-type]
+            checkpoints=None,  # type: ignore[arg-type]
             refuses_work=lambda: None, rng=random.Random(seed), unix_s=lambda: 1e9, **shared,
         )  # fmt: skip
         async with open_resources(host, RUN.run_id, **shared, **limits) as resources:
@@ -162,12 +162,12 @@ class Swarm:
             verifier = kind.verifier(
                 RUN.run_id, signer, verify_signature, resources.caller, resources.codec,
                 signed=self.folder / f"signed{seed}", validators=1,
-                steps_max=ROUNDS_MAX * SPEC.local_steps, handed_in=holder.handed_in,
+                steps_max=ROUNDS_MAX * SPEC.local_steps, submitted=holder.submitted,
                 recompute=functools.partial(recompute, holder, compute), proven=note,
                 judges=judges, used=holder.used,
             )  # fmt: skip
             averager = kind.averager(
-                signer.peer_id, resources.caller, resources.codec, clips=True, notary=verifier,
+                signer.peer_id, resources.caller, resources.codec, clips=True, committer=verifier,
                 spec=AVERAGING,
                 rng=random.Random(seed), chunk_elements=500,
             )  # fmt: skip

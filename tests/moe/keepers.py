@@ -113,9 +113,9 @@ async def _keepers(
             context = RunContext(
                 run=cast("RunSpec", Identified()), signer=signer, verify=verify_signature,
                 host=node.host, directory=cast("Any", None), guard=node.guard, rates=UNLIMITED,
-                run_key=None, wishes=NodeOptions(), founding=lambda: None, folder=at,
-                life=cast("Any", None), refuses_work=lambda: None, rng=random.Random(index),
-                keeper=disk, unix_s=trio.current_time,
+                run_key=None, options=NodeOptions(), founding=lambda: None, folder=at,
+                lifecycle=cast("Any", None), refuses_work=lambda: None, rng=random.Random(index),
+                checkpoints=disk, unix_s=trio.current_time,
             )  # fmt: skip
             keeper = ExpertPlacing(
                 context,

@@ -20,7 +20,7 @@ from murmura.node.assembly.punching import Punching
 from murmura.node.assembly.timekeeping import Timekeeping
 from murmura.node.host.config import load
 from murmura.node.host.identity import Identity
-from murmura.node.life.state import NodeLife
+from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.run.membership import resolve
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
@@ -60,7 +60,7 @@ class World:
         directory = self.dht.directory(startup.identity)
         ahead_s = directory.clock_ahead_s = lambda: self.clocks_ahead_s.get(host.peer_id, 0.0)
         config = startup.effective.config
-        life = NodeLife(
+        lifecycle = NodeLifecycle(
             isolated_after_s=config.isolated_after_s,
             first=startup.membership.first,
             drain_s=config.drain_s,
@@ -71,11 +71,11 @@ class World:
             unix_s=lambda: self.dht.now_s() + ahead_s(),
             clock_set=directory.clock_set,
         )
-        node = assemble(startup, life, network, random.Random(self._names))
+        node = assemble(startup, lifecycle, network, random.Random(self._names))
         punching = Punching(node)
         await serve_public(node, punching)
         await self.nursery.start(node.caller.run)
-        life.started()
+        lifecycle.started()
         self.nursery.start_soon(node.services.keep_running, Joining(node))
         self.nursery.start_soon(node.services.keep_running, Timekeeping(node))
         self.nursery.start_soon(node.services.keep_running, punching)

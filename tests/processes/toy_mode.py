@@ -62,7 +62,7 @@ class ToyMode:
         self._presence.announce(b"\x80")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._presence.run)
-            self._context.life.has_state(self.name, "counting")
+            self._context.lifecycle.has_state(self.name, "counting")
             task_status.started()
             while self._counter < self._context.run.training.steps:
                 await trio.sleep(0.05)

@@ -56,25 +56,25 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
         from murmura.node.modes import info_of
         from murmura.node.run.file import (
             check_data,
-            check_wishes,
+            check_node_options,
             data_place,
-            doubts,
             known_here,
             options_of,
             read_run_file,
+            warnings_about,
         )
         from murmura.node.run.forecast import check_fits, forecast_lines, forecast_reports
         from murmura.node.run.start import start_lines
 
         known = known_here(loaded.config, loaded.paths)
         spec = read_run_file(Path(chosen).expanduser(), known=known)
-        check_wishes(spec, options_of(loaded.config))
+        check_node_options(spec, options_of(loaded.config))
         check_fits(spec, loaded.config)
         check_data(spec, data_place(replace(loaded.config, run=str(chosen))))
         report |= {"run_name": spec.name, "run_id": str(spec.run_id), "mode": spec.mode}
         began = start_lines(spec, loaded.paths.state_dir / "runs")
-        report["doubts"] = doubts(spec)
-        warned = [f"warning: {doubt}" for doubt in report["doubts"]]
+        report["doubts"] = warnings_about(spec)
+        warned = [f"warning: {warning}" for warning in report["doubts"]]
         lines = [*warned, *began, *forecast_lines(spec, loaded.config)]
         report["nodes_to_start"] = nodes = info_of(spec.mode).nodes_to_start(spec)
         if nodes > 1:

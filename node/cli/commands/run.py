@@ -273,7 +273,7 @@ def command(
         effective = _on_text(effective, text, start_over=start_over)
     effective = with_last_run(effective)
     if effective.config.run:
-        from murmura.node.run.file import check_wishes, known_here, options_of, read_run_file
+        from murmura.node.run.file import check_node_options, known_here, options_of, read_run_file
         from murmura.node.run.forecast import check_fits
 
         known = known_here(effective.config, effective.paths)
@@ -281,7 +281,7 @@ def command(
         if not effective.config.join and is_file:
             effective = _unless_edited(effective, run, start_over=start_over)
         reading_options(effective.config, run)
-        check_wishes(run, options_of(effective.config))
+        check_node_options(run, options_of(effective.config))
         check_fits(run, effective.config)
     from murmura.node.assembly.daemon import run_daemon
     from murmura.node.host.gpu_memory import gpu_memory_bytes

@@ -23,7 +23,7 @@ from murmura.node.host.identity import Identity
 from murmura.node.host.paths import Paths
 from murmura.node.host.systemd import Supervisor
 from murmura.node.services import Service
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
 from tests.fakes.directory import MemoryDht
 from tests.fakes.host import MemoryNetwork
@@ -62,7 +62,7 @@ class Training:
         self.can_drain = trio.Event()
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        self.node.life.needs_state(self.name, "fetching stage 1")
+        self.node.lifecycle.needs_state(self.name, "fetching stage 1")
         self.up.set()
         task_status.started()
         await trio.sleep_forever()
@@ -150,7 +150,7 @@ def test_a_drain_ends_work_first_and_the_network_last(tmp_path: Path) -> None:
         training = await scene.trained()
         assert (await scene.ask("status"))["life"]["state"] == "syncing"
         await scene.ask("drain", deadline_s=7)
-        assert training.node.life.snapshot.state is LifeState.DRAINING
+        assert training.node.lifecycle.snapshot.state is LifecycleState.DRAINING
         assert training.node.refuses_work() == "this node is leaving"
         # The control socket answers while draining, since a drain may take long.
         assert (await scene.ask("status"))["life"]["state"] == "draining"
@@ -169,7 +169,7 @@ def test_leaving_at_once_waits_for_no_drain(tmp_path: Path) -> None:
     async def script(scene: Scene, nursery: trio.Nursery) -> None:
         training = await scene.trained()
         await scene.ask("drain", deadline_s=3600)
-        training.node.life.leave("asked by the test")
+        training.node.lifecycle.leave("asked by the test")
 
     scene = Scene(tmp_path)
     scene.play(script)
@@ -236,7 +236,7 @@ def test_http_is_served_from_ready_until_the_node_has_left(tmp_path: Path) -> No
         port = int(address.rpartition(":")[2])
         assert (await get(port, "/startupz")).status == 200
         assert (await get(port, "/readyz")).status == 503
-        training.node.life.has_state("pipeline", "has it")
+        training.node.lifecycle.has_state("pipeline", "has it")
         assert (await get(port, "/readyz")).status == 200
         assert "murmura_step 41.0" in (await get(port, "/metrics")).text
         training.stalled_s = 999.0

@@ -59,17 +59,17 @@ def test_readiness_is_of_this_node_and_not_of_its_run(
 ) -> None:
     async def main() -> None:
         async with serving(tmp_path) as (node, _, port):
-            node.life.needs_state("pipeline", "fetching stage 1")
+            node.lifecycle.needs_state("pipeline", "fetching stage 1")
             not_ready = await get(port, "/readyz")
             assert not_ready.status == 503
             assert not_ready.text.startswith(("joining: ", "syncing: "))
-            node.life.has_state("pipeline", "has it")
+            node.lifecycle.has_state("pipeline", "has it")
             assert (await get(port, "/readyz")).status == 200
             # An unhealthy run: it has stood still for longer than it may. This node can do nothing about it.
             monkeypatch.setattr(node.health, "problem", lambda now_s: "the run stands still")
             assert not (await get(port, "/api/status")).json["healthy"]
             assert (await get(port, "/readyz")).status == 200
-            node.life.drain("asked by the test")
+            node.lifecycle.drain("asked by the test")
             assert (await get(port, "/readyz")).status == 503
             assert (await get(port, "/healthz")).status == 200
 

@@ -20,7 +20,7 @@ from murmura.node.assembly.status import build_status, one_line, unhealthy_reaso
 from murmura.node.errors import IdentityTakenError
 from murmura.node.host.identity import Identity
 from murmura.protocols.duplicate import Start
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import StreamClosedError
 from murmura.protocols.replies import Hello
@@ -48,14 +48,14 @@ def play(folder: Path, scene: Callable[[World], Awaitable[None]]) -> None:
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-def state(node: Node) -> LifeState:
-    return node.life.snapshot.state
+def state(node: Node) -> LifecycleState:
+    return node.lifecycle.snapshot.state
 
 
 def hold_state(*nodes: Node) -> None:
     """Say for the absent training services that they have what they need."""
     for node in nodes:
-        node.life.has_state("test", "nothing to fetch")
+        node.lifecycle.has_state("test", "nothing to fetch")
 
 
 class PlayedService:
@@ -94,7 +94,7 @@ def test_the_first_node_is_in_its_swarm_at_once(tmp_path: Path) -> None:
         node = await world.node(run=world.run_file())
         hold_state(node)
         await trio.sleep(3600)
-        assert state(node) is LifeState.SERVING
+        assert state(node) is LifecycleState.SERVING
         assert unhealthy_reasons(node) == []
 
     play(tmp_path, scene)
@@ -108,9 +108,9 @@ def test_a_volunteer_with_an_invite_fetches_the_run_and_joins(tmp_path: Path) ->
         await joiner.run_known.wait()
         assert joiner.run == first.run
         await trio.sleep(1)
-        assert state(joiner) is LifeState.SYNCING
+        assert state(joiner) is LifecycleState.SYNCING
         hold_state(joiner)
-        assert state(joiner) is LifeState.SERVING
+        assert state(joiner) is LifecycleState.SERVING
         assert (joiner.membership.folder / "run.msgpack").exists()
 
     play(tmp_path, scene)
@@ -120,11 +120,11 @@ def test_an_unreachable_bootstrap_is_a_state_with_a_reason_not_an_end(tmp_path: 
     async def scene(world: World) -> None:
         node = await world.node(run=world.run_file(), bootstrap=[STRANGER])
         await trio.sleep(20)
-        assert state(node) is LifeState.JOINING
+        assert state(node) is LifecycleState.JOINING
         assert not node.dialled[STRANGER].ok
         assert node.dialled[STRANGER].reason
         await trio.sleep(600)
-        assert state(node) is LifeState.ISOLATED
+        assert state(node) is LifecycleState.ISOLATED
         assert any("isolated" in reason for reason in unhealthy_reasons(node))
 
     play(tmp_path, scene)
@@ -136,7 +136,7 @@ def test_one_address_that_answers_is_enough(tmp_path: Path) -> None:
         joiner = await world.node(join=invite_of(first), bootstrap=[STRANGER])
         await joiner.run_known.wait()
         await trio.sleep(60)
-        assert state(joiner) is LifeState.SYNCING
+        assert state(joiner) is LifecycleState.SYNCING
 
     play(tmp_path, scene)
 
@@ -155,7 +155,7 @@ def test_what_only_looks_like_an_address_is_a_reason_and_not_an_end(tmp_path: Pa
         await stranger.directory.announce(f"{stranger.membership.run_id}/members", record, 600.0)
         joiner = await world.node("joiner", join=invite)
         await trio.sleep(300)
-        assert state(joiner) is LifeState.SYNCING
+        assert state(joiner) is LifecycleState.SYNCING
         assert "not an address" in joiner.dialled[nonsense].reason
         (joining,) = [m for m in joiner.services.members if m.service.name == "joining"]
         assert (joining.up, joining.restarts) == (True, 0)
@@ -172,10 +172,10 @@ def test_a_node_that_comes_up_later_is_found(tmp_path: Path) -> None:
         world.network.crash(first.peer_id)
         joiner = await world.node(join=invite)
         await trio.sleep(900)
-        assert state(joiner) is LifeState.ISOLATED
+        assert state(joiner) is LifecycleState.ISOLATED
         await world.node("first", run=world.run_file())
         await trio.sleep(120)
-        assert state(joiner) is LifeState.SYNCING
+        assert state(joiner) is LifecycleState.SYNCING
 
     play(tmp_path, scene)
 
@@ -190,11 +190,11 @@ def test_after_an_outage_the_node_is_back_without_a_restart(tmp_path: Path) -> N
         world.network.link(first.peer_id, joiner.peer_id).cut = True
         world.network.reset(first.peer_id, joiner.peer_id)
         await trio.sleep(120)
-        assert state(joiner) is LifeState.ISOLATED
+        assert state(joiner) is LifecycleState.ISOLATED
         world.network.heal(first.peer_id, joiner.peer_id)
         await trio.sleep(120)
-        assert state(joiner) is LifeState.SERVING
-        assert state(first) is LifeState.SERVING
+        assert state(joiner) is LifecycleState.SERVING
+        assert state(first) is LifecycleState.SERVING
 
     play(tmp_path, scene)
 
@@ -210,7 +210,7 @@ def test_members_meet_each_other_through_the_directory(tmp_path: Path) -> None:
         assert b.peer_id in await a.host.peers()
         world.network.crash(first.peer_id)
         await trio.sleep(200)
-        assert state(a) is state(b) is LifeState.SYNCING
+        assert state(a) is state(b) is LifecycleState.SYNCING
 
     play(tmp_path, scene)
 
@@ -229,7 +229,7 @@ def test_a_node_that_was_in_comes_back_through_those_it_remembers(tmp_path: Path
         returning = await world.node("returning", join=invite)
         assert returning.run_known.is_set()
         await trio.sleep(60)
-        assert state(returning) is LifeState.SYNCING
+        assert state(returning) is LifecycleState.SYNCING
 
     play(tmp_path, scene)
 
@@ -247,7 +247,7 @@ def test_a_first_node_that_dialled_nobody_comes_back_through_those_who_came_to_i
         first = await world.node("first", run=world.run_file())
         assert not first.membership.first
         await trio.sleep(60)
-        assert state(first) is LifeState.SYNCING
+        assert state(first) is LifecycleState.SYNCING
 
     play(tmp_path, scene)
 
@@ -274,7 +274,7 @@ def test_of_nodes_started_at_once_with_each_others_names_one_begins_the_run(
             await node.founding_known.wait()
         await trio.sleep(60)
         assert [node.membership.first for node in nodes] == [True, False, False, False]
-        assert {state(node) for node in nodes} == {LifeState.SYNCING}
+        assert {state(node) for node in nodes} == {LifecycleState.SYNCING}
 
     play(tmp_path, scene)
 
@@ -340,8 +340,8 @@ def test_a_private_run_is_closed_to_those_without_its_key(tmp_path: Path) -> Non
         invited = await world.node(join=invite_of(first))
         guessing = await world.node(run=world.run_file(), bootstrap=list(first.host.addresses()))
         await trio.sleep(60)
-        assert state(invited) is LifeState.SYNCING
-        assert state(guessing) in (LifeState.JOINING, LifeState.ISOLATED)
+        assert state(invited) is LifecycleState.SYNCING
+        assert state(guessing) in (LifecycleState.JOINING, LifecycleState.ISOLATED)
         (dialled,) = guessing.dialled.values()
         assert "wrong-key" in dialled.reason
 
@@ -354,7 +354,7 @@ def test_a_node_of_another_run_is_not_joined(tmp_path: Path) -> None:
         other_run = world.run_file("seed = 5\n" + RUN_TOML)
         other = await world.node(run=other_run, bootstrap=list(first.host.addresses()))
         await trio.sleep(10)
-        assert state(other) is LifeState.JOINING
+        assert state(other) is LifecycleState.JOINING
         (dialled,) = other.dialled.values()
         assert "wrong-run" in dialled.reason
 
@@ -441,7 +441,7 @@ def test_a_node_whose_identity_an_older_node_uses_says_so_and_leaves(tmp_path: P
         assert unhealthy_reasons(node) == []
         await announce_as(world, node, Start(node.started_unix_s - 100, 1))
         await trio.sleep(200)
-        assert node.life.leave_asked.is_set()
+        assert node.lifecycle.leave_asked.is_set()
         assert isinstance(node.fatal, IdentityTakenError)
         assert node.fatal.exit_code == 78
         assert "identity.key" in str(node.fatal)
@@ -458,7 +458,7 @@ def test_the_older_of_two_goes_on_and_is_unhealthy_while_the_other_is_there(tmp_
         node.duplicate.look()
         await trio.sleep(1)
         assert "identity" in unhealthy_reasons(node)[0]
-        assert not node.life.leave_asked.is_set()
+        assert not node.lifecycle.leave_asked.is_set()
         (record,) = await world.dht.directory(node.signer).look_up(key)
         assert decode(MemberRecord, msgpack.unpackb(record.value)).start == node.start  # to be seen
         copy.crash()
@@ -576,11 +576,11 @@ def test_a_run_that_stands_still_is_unhealthy_and_one_that_goes_on_again_is_not(
         assert unhealthy_reasons(node) == []
         await trio.sleep(10)
         assert unhealthy_reasons(node)[0].startswith("no step for 6")
-        assert node.life.takes_work  # nothing else comes of it
+        assert node.lifecycle.takes_work  # nothing else comes of it
         service._step = 4
         await trio.sleep(2)
         assert unhealthy_reasons(node) == []
-        node.life.drain("test")
+        node.lifecycle.drain("test")
         await trio.sleep(200)
         assert unhealthy_reasons(node) == []
 

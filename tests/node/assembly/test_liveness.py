@@ -88,14 +88,14 @@ def test_a_node_whose_run_lets_nobody_in_counts_as_ready_after_a_while(tmp_path:
             node = await world.node(run=world.run_file())
             service = Computing()
             world.nursery.start_soon(node.services.keep_running, service)
-            node.life.needs_state("pipeline", "asks to be let in")
+            node.lifecycle.needs_state("pipeline", "asks to be let in")
             await trio.sleep(WAITS_S - 10)
             assert ready_problem(node).startswith("syncing: ")
             await trio.sleep(20)
             assert ready_problem(node) == ""
             service.waiting_for = None  # it is let in, and fetches
             assert ready_problem(node).startswith("syncing: ")
-            node.life.has_state("pipeline", "has it")
+            node.lifecycle.has_state("pipeline", "has it")
             assert ready_problem(node) == ""
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -85,7 +85,7 @@ def test_a_relayed_connection_is_replaced_between_two_calls_or_not_at_all(
         async with open_world(tmp_path) as world:
             left, right, _ = await two_homes(world, monkeypatch)
             punching = Punching(left.node)
-            with right.node.lulls.call(left.node.peer_id):
+            with right.node.call_pauses.call(left.node.peer_id):
                 await punching.try_again(right.node.peer_id)
             assert not left.dialled
             assert not right.dialled

@@ -11,8 +11,8 @@ import trio
 import trio.testing
 
 from murmura.node.assembly.daemon import watch_signals
-from murmura.node.life.state import NodeLife
-from murmura.protocols.life import LifeState
+from murmura.node.lifecycle.state import NodeLifecycle
+from murmura.protocols.lifecycle import LifecycleState
 
 DRAIN_S = 20.0
 
@@ -32,36 +32,36 @@ async def _sent(number: signal.Signals) -> None:
     await trio.testing.wait_all_tasks_blocked(0.01)
 
 
-def _play(*numbers: signal.Signals, drained_before: bool, after_s: float) -> LifeState:
+def _play(*numbers: signal.Signals, drained_before: bool, after_s: float) -> LifecycleState:
     """Return the state of a node some time after these signals."""
 
-    async def main() -> LifeState:
-        life = NodeLife(isolated_after_s=30.0, first=True, drain_s=DRAIN_S)
-        life.started()
+    async def main() -> LifecycleState:
+        lifecycle = NodeLifecycle(isolated_after_s=30.0, first=True, drain_s=DRAIN_S)
+        lifecycle.started()
         async with trio.open_nursery() as nursery:
-            await nursery.start(watch_signals, life, DRAIN_S)
+            await nursery.start(watch_signals, lifecycle, DRAIN_S)
             if drained_before:
-                life.drain("notice of aws: terminate", 110.0)
+                lifecycle.drain("notice of aws: terminate", 110.0)
             for number in numbers:
                 await _sent(number)
             await trio.sleep(after_s)
             nursery.cancel_scope.cancel()
-        return life.snapshot.state
+        return lifecycle.snapshot.state
 
     return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.05))
 
 
 def test_the_first_signal_leaves_a_drain_the_time_that_its_sender_allows() -> None:
-    assert _play(signal.SIGTERM, drained_before=True, after_s=19.0) is LifeState.DRAINING
-    assert _play(signal.SIGTERM, drained_before=True, after_s=21.0) is LifeState.LEFT
+    assert _play(signal.SIGTERM, drained_before=True, after_s=19.0) is LifecycleState.DRAINING
+    assert _play(signal.SIGTERM, drained_before=True, after_s=21.0) is LifecycleState.LEFT
 
 
 @pytest.mark.parametrize("drained_before", [False, True])
 def test_the_second_signal_leaves_at_once(drained_before: bool) -> None:
     state = _play(signal.SIGTERM, signal.SIGINT, drained_before=drained_before, after_s=0.0)
-    assert state is LifeState.LEFT
+    assert state is LifecycleState.LEFT
 
 
 def test_a_terminal_that_closes_twice_is_one_reason_to_drain() -> None:
     state = _play(signal.SIGHUP, signal.SIGHUP, drained_before=False, after_s=60.0)
-    assert state is LifeState.DRAINING
+    assert state is LifecycleState.DRAINING

@@ -26,7 +26,7 @@ def status_of_a_joined_node(folder: Path) -> dict[str, Any]:
             first = await world.node(run=world.run_file())
             joiner = await world.node(join=invite_of(first))
             await joiner.run_known.wait()
-            joiner.life.has_state("test", "nothing to fetch")
+            joiner.lifecycle.has_state("test", "nothing to fetch")
             await trio.sleep(90)
             return build_status(joiner, now_unix_s=1_000_000.0)
 

@@ -18,7 +18,7 @@ from murmura.node.assembly.terminal import (
 )
 from murmura.node.host.config import load
 from murmura.node.host.logs import TerminalFormatter
-from murmura.node.life.state import NodeLife
+from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.node.run.join_command import JoinCommand
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.run.data import ChatsSpec, TurnsSpec
@@ -71,10 +71,10 @@ def test_only_a_run_on_conversations_has_a_chat_format() -> None:
 
 def test_the_terminal_does_not_call_a_training_node_serving(caplog) -> None:
     async def main() -> None:
-        life = NodeLife(isolated_after_s=30.0, first=True, drain_s=1.0)
-        life.started()
-        life.joined("first")
-        life.has_state("collective", "has loaded the model")
+        lifecycle = NodeLifecycle(isolated_after_s=30.0, first=True, drain_s=1.0)
+        lifecycle.started()
+        lifecycle.joined("first")
+        lifecycle.has_state("collective", "has loaded the model")
 
     with caplog.at_level("INFO"):
         trio.run(main)

@@ -66,7 +66,7 @@ def test_the_best_setup_that_fits_is_chosen_and_reported(size, flags):
     chosen = choose(size, say=lines.append)
     assert chosen.flags == flags
     assert lines[0].endswith(f"so the run uses {flags}") == bool(flags)
-    check_fits(run_of(chosen), NodeConfig(device="cpu"), room_bytes=size * GB)
+    check_fits(run_of(chosen), NodeConfig(device="cpu"), spare_bytes=size * GB)
 
 
 def test_explicit_choices_are_kept_and_the_error_names_flags_that_fit():
@@ -88,12 +88,12 @@ def test_unequal_machines_get_unequal_stages():
 def test_the_host_and_the_gpu_have_separate_budgets(monkeypatch):
     run = run_of(Setup())
     monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda _: 40 * GB)
-    assert "on the GPU" in check_fits(run, NodeConfig(), room_bytes=32 * GB)
+    assert "on the GPU" in check_fits(run, NodeConfig(), spare_bytes=32 * GB)
     with pytest.raises(ConfigError):
-        check_fits(run, NodeConfig(), room_bytes=8 * GB)
+        check_fits(run, NodeConfig(), spare_bytes=8 * GB)
     monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda _: 8 * GB)
     with pytest.raises(ConfigError) as caught:
-        check_fits(run, NodeConfig(), room_bytes=128 * GB)
+        check_fits(run, NodeConfig(), spare_bytes=128 * GB)
     assert "--device cpu" in caught.value.hint
 
 

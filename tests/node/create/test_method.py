@@ -7,7 +7,7 @@ from murmura.node.create.own_data import OwnData
 from murmura.node.create.run_file import Choices, create_run_file
 from murmura.node.errors import ConfigError
 from murmura.node.run import planning
-from murmura.node.run.file import check_wishes
+from murmura.node.run.file import check_node_options
 from murmura.swarm.collective.load import best_method, round_bytes
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.mode_info import Machine, NodeOptions
@@ -51,7 +51,7 @@ def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
 
 def test_a_method_that_is_not_installed_is_refused_before_the_node_trains(tmp_path):
     with pytest.raises(ConfigError, match=r"'loin' is not installed here.*lion.*help methods"):
-        check_wishes(small_run(tmp_path, method="loin"), NodeOptions())
+        check_node_options(small_run(tmp_path, method="loin"), NodeOptions())
 
 
 def test_a_bandwidth_that_would_have_no_effect_is_refused(tmp_path):

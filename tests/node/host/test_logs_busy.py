@@ -18,7 +18,7 @@ from murmura.node.assembly.heartbeat import beat, watch_health
 from murmura.node.assembly.node import Node
 from murmura.node.host.logs import RepeatFilter
 from murmura.node.host.systemd import Supervisor
-from murmura.protocols.life import LifeState
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
 from tests.node.nodes import World, invite_of, open_world
 
@@ -99,9 +99,9 @@ async def busy_node(world: World, **flags: Any) -> Node:
 async def flap(node: Node) -> None:
     """Fall behind and catch up, again and again."""
     while True:
-        node.life.needs_state("pipeline", "steps were missed")
+        node.lifecycle.needs_state("pipeline", "steps were missed")
         await trio.sleep(3)
-        node.life.has_state("pipeline", "caught up")
+        node.lifecycle.has_state("pipeline", "caught up")
         await trio.sleep(7)
 
 
@@ -114,7 +114,10 @@ def test_over_an_hour_no_phrase_is_written_more_than_once_a_minute(tmp_path: Pat
                 await world.node(join=invite_of(node))
                 world.nursery.start_soon(flap, node)
                 await trio.sleep(HOUR_S)
-                assert node.life.snapshot.state in (LifeState.SERVING, LifeState.SYNCING)
+                assert node.lifecycle.snapshot.state in (
+                    LifecycleState.SERVING,
+                    LifecycleState.SYNCING,
+                )
         return found
 
     found = trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -13,12 +13,12 @@ from murmura.node.host.config import load
 from murmura.node.run.file import (
     FILE_BYTES_MAX,
     check_data,
-    check_wishes,
+    check_node_options,
     data_place,
-    doubts,
     known_here,
     options_of,
     read_run_file,
+    warnings_about,
 )
 from murmura.node.run.membership import resolve
 from murmura.protocols.invite import Invite
@@ -166,9 +166,9 @@ def test_a_wrong_value_points_to_the_page_about_run_files(tmp_path: Path) -> Non
 def test_a_stage_must_be_one_of_the_run(tmp_path: Path) -> None:
     spec = read_run_file(run_file(tmp_path, GOOD))
     for wanted in (None, 0, 1):
-        check_wishes(spec, NodeOptions(stage=wanted))
+        check_node_options(spec, NodeOptions(stage=wanted))
     with pytest.raises(ConfigError, match="stage must be 0 to 1, not 2"):
-        check_wishes(spec, NodeOptions(stage=2))
+        check_node_options(spec, NodeOptions(stage=2))
 
 
 def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
@@ -248,12 +248,12 @@ def test_a_rate_that_is_to_rise_is_refused_unless_the_run_is_there(tmp_path: Pat
     with pytest.raises(ConfigError, match=r"optimizer\.lr_min: must not be above optimizer\.lr"):
         read_run_file(path)
     run = read_run_file(path, known=lambda run: True)
-    assert "rises" in doubts(run)[0]
+    assert "rises" in warnings_about(run)[0]
     assert run_from_canonical_bytes_untrusted(run.canonical_bytes(), run.run_id) == run
 
 
 def test_a_warm_up_as_long_as_the_run_is_doubted(tmp_path: Path) -> None:
     text = GOOD + "[training]\nsteps = 120\n[optimizer]\nwarmup_steps = "
-    assert doubts(read_run_file(run_file(tmp_path, text + "119"))) == []
-    (doubt,) = doubts(read_run_file(run_file(tmp_path, text + "120")))
-    assert doubt.startswith("optimizer.warmup_steps (120) is not below training.steps (120)")
+    assert warnings_about(read_run_file(run_file(tmp_path, text + "119"))) == []
+    (warning,) = warnings_about(read_run_file(run_file(tmp_path, text + "120")))
+    assert warning.startswith("optimizer.warmup_steps (120) is not below training.steps (120)")

@@ -56,7 +56,7 @@ def test_a_run_that_no_machine_can_hold_is_refused_in_its_own_words() -> None:
 
 def test_a_bound_on_memory_is_what_it_has_to_fit_into() -> None:
     run = run_of(layers=4, width=2048, heads=8, stages=1)
-    check_fits(run, NodeConfig(memory_max_mb=1 << 23), room_bytes=1 << 40)
+    check_fits(run, NodeConfig(memory_max_mb=1 << 23), spare_bytes=1 << 40)
     with pytest.raises(ConfigError, match="256 MB"):
         check_fits(run, NodeConfig(memory_max_mb=256))
 
@@ -117,7 +117,7 @@ def test_a_huge_batch_is_refused(mode: str, model: Any, data: Any) -> None:
         plain = {"name": "x", "mode": mode, "model": model, "data": data}
         plain |= {"training": {"batch": batch}}
         plain |= {"pipeline": {"microbatches": batch}} if mode == "pipeline" else {}
-        check_fits(run_from_plain(plain, source="test"), NodeConfig(), room_bytes=2 << 30)
+        check_fits(run_from_plain(plain, source="test"), NodeConfig(), spare_bytes=2 << 30)
 
     check(4)
     with pytest.raises(ConfigError, match=r"available: 2\.0 GB"):

@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from murmura.node.run.file import doubts, run_from_plain
+from murmura.node.run.file import run_from_plain, warnings_about
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 
 TEXT = {"kind": "text", "pattern": "text.txt", "sha256": "0" * 64}
@@ -44,13 +44,14 @@ def run_with(mode, *lines):
 )
 def test_it_is_named_only_where_it_is_unused(mode, setting, unused_with, used_with):
     run = run_with(mode, setting, unused_with)
-    (warning,) = doubts(run)
+    (warning,) = warnings_about(run)
     assert warning.startswith(f"{setting.split()[0]} has no effect with")
     assert run_from_canonical_bytes_untrusted(run.canonical_bytes(), run.run_id) == run
-    assert used_with is None or doubts(run_with(mode, setting, used_with)) == []
+    assert used_with is None or warnings_about(run_with(mode, setting, used_with)) == []
 
 
 def test_one_byte_uses_the_schedule():
     assert (
-        doubts(run_with("collective", ONE_BYTE, "optimizer = {lr = 0.1, warmup_steps = 0}")) == []
+        warnings_about(run_with("collective", ONE_BYTE, "optimizer = {lr = 0.1, warmup_steps = 0}"))
+        == []
     )

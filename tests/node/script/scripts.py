@@ -46,8 +46,8 @@ class WorldSwarm(Swarm):
         async with trio.open_nursery() as nursery:
             for service in await trio.to_thread.run_sync(self._build, node):
                 nursery.start_soon(node.services.keep_running, service)
-            await node.life.drain_asked.wait()
-            await node.services.drain(node.life.drain_s)
+            await node.lifecycle.drain_asked.wait()
+            await node.services.drain(node.lifecycle.drain_s)
             nursery.cancel_scope.cancel()
         self._thread.end()
 

@@ -14,7 +14,7 @@ from murmura.node.errors import NodeError
 from murmura.node.script.attach import attach
 from murmura.node.script.join import Swarm
 from murmura.node.script.progress import ProgressLine
-from murmura.swarm.script.thread import Company
+from murmura.swarm.script.thread import GroupStatus
 from tests.node.script.scripts import play
 from tests.node.script.test_attach import TOGETHER, make_model, run_of, train
 
@@ -104,9 +104,9 @@ def test_friends_are_told_of_each_other_and_of_the_next_average(
 
 def test_a_line_is_said_when_somebody_comes_or_goes(capsys: pytest.CaptureFixture[str]) -> None:
     line = ProgressLine()
-    for friends in (0, 0, 2, 2, 0):
-        line.stepped(Company(friends=friends))
-    line.ended(Company(own_steps=3))
+    for peers in (0, 0, 2, 2, 0):
+        line.stepped(GroupStatus(peers=peers))
+    line.ended(GroupStatus(own_steps=3))
     told = capsys.readouterr().err.splitlines()
     assert [text.partition(",")[0] for text in told] == [
         "murmura: 2 peers connected",

@@ -16,7 +16,7 @@ from murmura.node.security.evidence import EvidenceService
 from murmura.protocols import bans
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
-from murmura.protocols.verification.words import digest, sign
+from murmura.protocols.verification.statements import digest, sign
 from tests.fakes.signer import SeededSigner
 from tests.node.nodes import World, invite_of
 from tests.node.security.test_banning import play

@@ -41,9 +41,9 @@ from murmura.protocols.gossip.events import (
     TrainBatch,
 )
 from murmura.protocols.gossip.inbox import REPLACED_MAX
+from murmura.protocols.gossip.joining import CONTACTS_WAIT_S, ROUNDS_MAX
 from murmura.protocols.gossip.messages import Leaving, ModelOffer, PushAnswer, Verdict
 from murmura.protocols.gossip.neighbourhood import OUT_S
-from murmura.protocols.gossip.newcomer import CONTACTS_WAIT_S, ROUNDS_MAX
 from murmura.protocols.gossip.settings import GossipSpec
 from tests.protocols.gossip.peers import LAYOUT, QUARTERS, Driven, peer
 

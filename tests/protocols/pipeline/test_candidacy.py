@@ -6,8 +6,8 @@ import random
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.candidacy import Candidacy
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.messages import Promise, TallyReport
-from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import Ballot, View
 from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
@@ -20,7 +20,7 @@ def test_a_promise_to_an_earlier_round_does_not_count_for_a_later_one() -> None:
     """Who promised the earlier one may have promised, and accepted, something else since: two records could be decided."""
     me, first, second, third, leader = peer_ids(5)
     view = View(members([0] * 5))
-    candidacy = Candidacy(me, SETTINGS, Pulse(SETTINGS.silence_s), random.Random(0))
+    candidacy = Candidacy(me, SETTINGS, FailureDetector(SETTINGS.silence_s), random.Random(0))
     before = candidacy.stand(0.0, Ballot(0, leader))
     for peer in (me, first):
         assert candidacy.promised(peer, promise(before), view) is None
@@ -35,7 +35,7 @@ def test_a_promise_to_an_earlier_round_does_not_count_for_a_later_one() -> None:
 def test_a_quorum_of_promises_ends_the_candidacy_once() -> None:
     me, other, leader = peer_ids(3)
     view = View(members([0] * 3))
-    candidacy = Candidacy(me, SETTINGS, Pulse(SETTINGS.silence_s), random.Random(0))
+    candidacy = Candidacy(me, SETTINGS, FailureDetector(SETTINGS.silence_s), random.Random(0))
     ballot = candidacy.stand(0.0, Ballot(0, leader))
     assert candidacy.promised(me, promise(ballot), view) is None
     found = candidacy.promised(other, promise(ballot), view)

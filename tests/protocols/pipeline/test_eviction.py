@@ -3,7 +3,7 @@
 import pytest
 
 from murmura.protocols.pipeline.events import LedgerSettings
-from murmura.protocols.pipeline.pulse import Pulse
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.rejections import Rejection, outvoted
 from murmura.protocols.pipeline.stalls import StallClock
 from tests.protocols.pipeline.swarm import Swarm, peer_ids
@@ -54,10 +54,10 @@ def test_a_complaint_counts_once_and_only_after_ten_steps_without_progress():
 
 def test_a_relayed_member_gets_time_to_find_another_relay():
     relayed = {A}
-    pulse = Pulse(2.0, relayed.__contains__)
+    detector = FailureDetector(2.0, relayed.__contains__)
     for peer in (A, B):
-        pulse.heard(0, peer)
+        detector.heard(0, peer)
     relayed.clear()
     for peer in (A, B):
-        pulse.down(peer)
-    assert [pulse.suspects(*each) for each in ((0, B), (7, A), (9, A))] == [True, False, True]
+        detector.down(peer)
+    assert [detector.suspects(*each) for each in ((0, B), (7, A), (9, A))] == [True, False, True]

@@ -12,6 +12,7 @@ from murmura.protocols.core import Blame, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline import membership
 from murmura.protocols.pipeline.events import Effect
+from murmura.protocols.pipeline.failure_detector import FailureDetector
 from murmura.protocols.pipeline.leader import Leader, LeaderMessage, Phase
 from murmura.protocols.pipeline.messages import (
     Accept,
@@ -25,7 +26,6 @@ from murmura.protocols.pipeline.messages import (
     WorkWanted,
 )
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressReport
-from murmura.protocols.pipeline.pulse import Pulse
 from murmura.protocols.pipeline.view import LOSS_MAX, Ballot, MemberTally, Record, pack_ids
 from tests.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
@@ -40,8 +40,8 @@ class Driver:
         self.ids = peer_ids(count)
         self.me = self.ids[-1]
         self.now_s = 0.0
-        self.pulse = Pulse(SETTINGS.silence_s)
-        self.lead = Leader(self.me, SETTINGS, self.pulse)
+        self.detector = FailureDetector(SETTINGS.silence_s)
+        self.lead = Leader(self.me, SETTINGS, self.detector)
         self.ballot = Ballot(0, self.me)
         self.effects: list[Effect] = []
         self.record = Record(index=0, step=0, lead=self.me, members=members([0] * count))
@@ -57,7 +57,7 @@ class Driver:
         self.hear(peer, replace(report, **changes))  # type: ignore[arg-type]
 
     def reduced(self, peer: PeerID, **changes: float | bytes) -> None:
-        self.pulse.heard(self.now_s, peer)
+        self.detector.heard(self.now_s, peer)
         message = Reduced(self.record.index + 1, self.ballot, HASH, 1.0, 1.0)
         self.hear(peer, replace(message, **changes))  # type: ignore[arg-type]
 
@@ -65,7 +65,7 @@ class Driver:
         """Let everybody be heard, and the leader look."""
         self.now_s += seconds
         for peer in self.ids:
-            self.pulse.heard(self.now_s, peer)
+            self.detector.heard(self.now_s, peer)
         self.effects = self.lead.tick(self.now_s)
 
     def pass_time_without(self, gone: PeerID) -> None:
@@ -74,7 +74,7 @@ class Driver:
             self.now_s += 1.0
             for peer in self.ids:
                 if peer != gone:
-                    self.pulse.heard(self.now_s, peer)
+                    self.detector.heard(self.now_s, peer)
             self.effects = self.lead.tick(self.now_s)
 
     def decide(self) -> Record:
@@ -340,7 +340,7 @@ def test_a_fetch_that_fails_at_once_does_not_have_record_follow_record() -> None
     me, donor = peer_ids(2)
     incarnation, old = members([0, 0])
     record = Record(index=7, step=3, lead=me, members=(replace(incarnation, since=7), old))
-    leader = Leader(me, SETTINGS, Pulse(SETTINGS.silence_s))
+    leader = Leader(me, SETTINGS, FailureDetector(SETTINGS.silence_s))
     leader.begin(0.0, record, record.view, record.digest(), Ballot(0, me))
     leader.received(0.0, donor, TallyReport(0, 4, b""))
     failed = TallyReport(7, 4, b"", synced=False, broken=True)
@@ -357,12 +357,12 @@ def test_the_last_member_lets_a_newcomer_in_before_it_leaves() -> None:
     """Everybody may leave when nobody stays. But who asks to join may stay, and would find no state (seed 240)."""
     me, other, joiner = peer_ids(3)
     record = Record(index=7, step=3, lead=me, members=members([0, 0]))
-    pulse = Pulse(SETTINGS.silence_s)
-    leader = Leader(me, SETTINGS, pulse)
+    detector = FailureDetector(SETTINGS.silence_s)
+    leader = Leader(me, SETTINGS, detector)
     leader.begin(0.0, record, record.view, record.digest(), Ballot(0, me))
     leader.received(0.0, other, TallyReport(7, 4, b""))
     leader.received(0.0, me, TallyReport(7, 4, pack_ids(1), leaving=True))
-    pulse.down(other)
+    detector.down(other)
     (alone,) = {*proposals(leader.peer_down(1.0, other))}
     assert [member.peer for member in alone.members] == [me]
     leader.begin(1.0, alone, alone.view, alone.digest(), Ballot(0, me))
@@ -375,7 +375,7 @@ def test_no_more_members_are_admitted_than_a_run_may_have(monkeypatch: pytest.Mo
     monkeypatch.setattr(membership, "MEMBERS_MAX", 2)
     me, first, second = peer_ids(3)
     record = Record(index=0, step=0, lead=me, members=members([0]))
-    leader = Leader(me, SETTINGS, Pulse(SETTINGS.silence_s))
+    leader = Leader(me, SETTINGS, FailureDetector(SETTINGS.silence_s))
     leader.begin(0.0, record, record.view, record.digest(), Ballot(0, me))
     (full,) = proposals(leader.received(0.0, first, JoinWanted(incarnation=5)))
     leader.begin(0.0, full, full.view, full.digest(), Ballot(0, me))
@@ -390,7 +390,7 @@ def test_a_finished_step_is_reduced_before_anybody_joins() -> None:
     driver.report(driver.me, 0b0011)
     driver.report(first, 0b1000)
     driver.report(second, 0b0000)
-    driver.pulse.down(second)
+    driver.detector.down(second)
     driver.report(first, 0b1100)
     assert driver.lead.phase is Phase.REDUCING  # though one is gone: it had counted nothing
     driver.hear(joiner, JoinWanted(incarnation=9))
@@ -413,7 +413,7 @@ def test_the_loss_of_a_step_is_the_mean_of_what_those_have_counted_who_are_there
     driver.report(first, 0)
     driver.report(driver.me, counted)
     assert driver.lead.phase is Phase.REDUCING
-    driver.pulse.down(gone)
+    driver.detector.down(gone)
     driver.reduced(driver.me, loss_sum=1.0 if counted else 0.0)
     driver.reduced(first, loss_sum=0.0)
     driver.pass_time_without(gone)
@@ -428,7 +428,7 @@ def test_a_finished_step_waits_for_the_work_of_one_that_is_gone() -> None:
     first, second, _ = driver.ids
     driver.report(second, 0b0100)
     driver.report(driver.me, 0b0011)
-    driver.pulse.down(second)
+    driver.detector.down(second)
     driver.report(first, 0b1000)
     record = driver.proposed()
     assert record is not None
@@ -439,8 +439,8 @@ def test_a_finished_step_waits_for_the_work_of_one_that_is_gone() -> None:
 def test_who_has_not_reduced_is_asked_again_before_the_next_heartbeat() -> None:
     settings = replace(SETTINGS, silence_s=240.0, reduce_s=960.0)
     me, fast, slow = peer_ids(3)
-    pulse = Pulse(settings.silence_s)
-    leader = Leader(me, settings, pulse)
+    detector = FailureDetector(settings.silence_s)
+    leader = Leader(me, settings, detector)
     record = Record(index=0, step=0, lead=me, members=members([0, 0, 0]))
     leader.begin(0.0, record, record.view, record.digest(), Ballot(0, me))
     effects = leader.received(0.0, me, TallyReport(0, 1, ALL))
@@ -460,7 +460,7 @@ def test_who_has_not_reduced_is_asked_again_before_the_next_heartbeat() -> None:
 def test_a_reduction_is_asked_per_stage() -> None:
     me, other = peer_ids(2)
     settings = replace(SETTINGS, stages=2)
-    leader = Leader(me, settings, Pulse(settings.silence_s))
+    leader = Leader(me, settings, FailureDetector(settings.silence_s))
     record = Record(index=0, step=0, lead=me, members=members([0, 1]))
     leader.begin(0.0, record, record.view, record.digest(), Ballot(0, me))
     leader.received(0.0, me, TallyReport(0, 1, ALL))
@@ -486,7 +486,7 @@ class Crowd(Driver):
             self.report(peer, 0)
 
     def lose(self, peer: PeerID) -> list[Record]:
-        self.pulse.down(peer)
+        self.detector.down(peer)
         return proposals(self.lead.peer_down(self.now_s, peer))
 
 
@@ -535,7 +535,7 @@ def test_an_elected_leader_deals_nothing_as_fresh() -> None:
     trainer = PeerID(b"trainer")
     ids = peer_ids(3)
     record = Record(index=4, step=2, lead=ids[2], members=members([0] * 3))
-    leader = Leader(ids[0], SETTINGS, Pulse(SETTINGS.silence_s))
+    leader = Leader(ids[0], SETTINGS, FailureDetector(SETTINGS.silence_s))
     leader.begin(
         0.0, record, record.view, record.digest(), Ballot(1, ids[0]), elected=True, inherited=None
     )

@@ -8,12 +8,12 @@ import pytest
 
 from murmura.protocols.core import Received
 from murmura.protocols.verification.audit import KEPT_MAX, REVEAL_S
-from murmura.protocols.verification.drawing import draw_order, draw_pairs
 from murmura.protocols.verification.events import Check
 from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
 from murmura.protocols.verification.messages import Accusation, Verdict
+from murmura.protocols.verification.selection import draw_order, draw_pairs
+from murmura.protocols.verification.statements import digest, sign
 from murmura.protocols.verification.suspensions import FIRST_ROUNDS
-from murmura.protocols.verification.words import digest, sign
 from tests.protocols.verification.group import RUN, Group
 
 

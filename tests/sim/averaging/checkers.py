@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from tests.sim.averaging.peer import AveragingPeer
     from tests.sim.averaging.world import AveragingWorld
 
-Life: TypeAlias = tuple[PeerID, int]
+Lifecycle: TypeAlias = tuple[PeerID, int]
 
 
-def life_of(peer: AveragingPeer) -> Life:
-    return peer.peer_id, peer.life
+def life_of(peer: AveragingPeer) -> Lifecycle:
+    return peer.peer_id, peer.lifecycle
 
 
 class Checker(checker.Checker):
@@ -93,7 +93,7 @@ class AgreedFirst(Checker):
     def __init__(self, world: AveragingWorld) -> None:
         super().__init__(world)
         self._agreed: dict[bytes, set[PeerID]] = defaultdict(set)
-        self._rounds: dict[tuple[Life, str, int], bytes] = {}
+        self._rounds: dict[tuple[Lifecycle, str, int], bytes] = {}
 
     @on(Agree)
     def agrees(self, peer: AveragingPeer, message: Agree) -> None:
@@ -120,7 +120,7 @@ class EndsInTime(Checker):
 
     def __init__(self, world: AveragingWorld) -> None:
         super().__init__(world)
-        self._since_s: dict[tuple[Life, str], float] = {}
+        self._since_s: dict[tuple[Lifecycle, str], float] = {}
 
     @on(RoundWanted)
     def wants(self, peer: AveragingPeer, event: RoundWanted) -> None:
@@ -136,12 +136,12 @@ class EndsInTime(Checker):
         longest_s = 2 * (
             spec.gather_ceiling_s + (12 + len(peers)) * spec.answer_s + 4 * spec.exchange_ceiling_s
         )
-        for (life, key), since_s in list(self._since_s.items()):
-            peer = peers[life[0]]
-            if not peer.up or peer.life != life[1]:
-                del self._since_s[life, key]
+        for (lifecycle, key), since_s in list(self._since_s.items()):
+            peer = peers[lifecycle[0]]
+            if not peer.up or peer.lifecycle != lifecycle[1]:
+                del self._since_s[lifecycle, key]
             elif peer.stopped:
-                self._since_s[life, key] = now_s
+                self._since_s[lifecycle, key] = now_s
             elif now_s - since_s > longest_s:
                 raise self.broken(f"{peer.name} waits for {key} since {now_s - since_s:.0f} s")
 
@@ -200,11 +200,11 @@ class SurvivorsFinish(Checker):
         super().__init__(world)
         self._members: dict[bytes, dict[PeerID, int]] = defaultdict(dict)
         """The lives in which members agreed."""
-        self._round_of: dict[tuple[Life, str, int], bytes] = {}
+        self._round_of: dict[tuple[Lifecycle, str, int], bytes] = {}
 
     @on(Agree)
     def agrees(self, peer: AveragingPeer, message: Agree) -> None:
-        self._members[message.round_id][peer.peer_id] = peer.life
+        self._members[message.round_id][peer.peer_id] = peer.lifecycle
 
     @on(StartExchange)
     def starts(self, peer: AveragingPeer, effect: StartExchange) -> None:
@@ -216,15 +216,15 @@ class SurvivorsFinish(Checker):
             return
         round_id = self._round_of.get((life_of(peer), effect.key, effect.version))
         lives = self._members.get(round_id, {}) if round_id is not None else {}
-        left = [who for who, life in lives.items() if self._lives(who, life)]
+        left = [who for who, lifecycle in lives.items() if self._lives(who, lifecycle)]
         if len(left) > len(lives) / 2:
             raise self.broken(
                 f"{peer.name} gives up a round of which {len(left)} of {len(lives)} live: {effect.reason}"
             )
 
-    def _lives(self, who: PeerID, life: int) -> bool:
+    def _lives(self, who: PeerID, lifecycle: int) -> bool:
         peer = self.world.peers[who]
-        return peer.up and peer.life == life
+        return peer.up and peer.lifecycle == lifecycle
 
 
 class AveragingGoesOn(checker.Progress):

@@ -23,7 +23,7 @@ class Vector:
     """What one peer wants averaged."""
 
     peer: PeerID
-    life: int
+    lifecycle: int
     key: str
     version: int
 

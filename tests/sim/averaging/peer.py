@@ -70,13 +70,13 @@ class AveragingPeer(SimPeer):
         self.begin(self.core)
         for key in self.world.keys:
             self._train(key)
-        self._look_again(self.life)
+        self._look_again(self.lifecycle)
 
-    def _look_again(self, life: int) -> None:
-        if self.up and life == self.life:
+    def _look_again(self, lifecycle: int) -> None:
+        if self.up and lifecycle == self.lifecycle:
             if not self.stopped:
                 self._look()
-            self.world.clock.after(self.world.look_s, self._look_again, life)
+            self.world.clock.after(self.world.look_s, self._look_again, lifecycle)
 
     def _look(self) -> None:
         if self.world.directory.available:
@@ -145,7 +145,7 @@ class AveragingPeer(SimPeer):
             self.restart(keeps_state=False)
 
     def vector(self, key: str, version: int) -> Vector:
-        return Vector(self.peer_id, self.life, key, version)
+        return Vector(self.peer_id, self.lifecycle, key, version)
 
     # --- what the core says ---
 

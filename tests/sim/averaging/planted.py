@@ -7,8 +7,8 @@ import math
 from typing import Any, Final
 
 from murmura.protocols.averaging.averaging import Averaging
-from murmura.protocols.averaging.meeting import Meetings
 from murmura.protocols.averaging.messages import Begin, Have
+from murmura.protocols.averaging.rendezvous import Rendezvous
 from murmura.protocols.averaging.round import Round
 from murmura.protocols.core import Blame
 from tests.sim.averaging.checkers import (
@@ -54,7 +54,7 @@ def _want_again(self: Averaging, now_s: float, want: Any, round_: Round) -> Any:
     return _give_up(self, now_s, want, round_)
 
 
-def _begin_when_one_agrees(self: Meetings, now_s: float, peer: Any, round_id: bytes) -> Any:
+def _begin_when_one_agrees(self: Rendezvous, now_s: float, peer: Any, round_id: bytes) -> Any:
     """The group begins before all have agreed."""
     group = self._groups.get(round_id)
     if group is not None and group.state == "forming":
@@ -90,7 +90,7 @@ def _tick_without_end(self: Round, now_s: float) -> Any:
     return effects
 
 
-def _never_due(self: Meetings, what: Any, meeting: Any) -> float:
+def _never_due(self: Rendezvous, what: Any, meeting: Any) -> float:
     """A group waits until everybody is there that the directory names."""
     return (
         _due_s(self, what, meeting)
@@ -133,7 +133,7 @@ def _trust_bandwidth(self: Round, *args: Any, **named: Any) -> None:
 _tick, _receive_have = Round.tick, Round._receive_have
 _init, _conclude = Round.__init__, Round._conclude
 _give_up, _keep, _receive = Averaging._give_up, Averaging._keep, Averaging._receive
-_agree, _due_s = Meetings.agree, Meetings._due_s
+_agree, _due_s = Rendezvous.agree, Rendezvous._due_s
 
 SUITE: Final = (
     Planted("whoever holds a mean finishes with it", SameForAll, ((Round, "_settle", _settle_alone),)),
@@ -141,7 +141,7 @@ SUITE: Final = (
     Planted("an attempt exchanges again what may count", SameForAll, ((Round, "_conclude", _adopt_nothing),), 117),
     Planted("the first result that is heard of is believed", SameForAll, ((Round, "_receive_have", _no_hints),)),
     Planted("a round is given up for another of its version", CountedOnce, ((Averaging, "_give_up", _want_again),)),
-    Planted("a group begins when one member agrees", AgreedFirst, ((Meetings, "agree", _begin_when_one_agrees),)),
+    Planted("a group begins when one member agrees", AgreedFirst, ((Rendezvous, "agree", _begin_when_one_agrees),)),
     Planted("a round that leads nowhere is never given up", EndsInTime, ((Round, "tick", _tick_without_end),)),
     Planted("a meeting place that does not answer is waited for", EndsInTime,
             ((Averaging, "_pass_over", _pass_over_never),)),
@@ -151,5 +151,5 @@ SUITE: Final = (
     Planted("any bandwidth is accepted", NoFalseBandwidth, ((Round, "__init__", _trust_bandwidth),), 13),
     Planted("nobody takes over", SurvivorsFinish, ((Round, "_go_on", _go_on_never),), 52),
     Planted("the dead are exchanged with again", SurvivorsFinish, ((Round, "_conclude", _conclude_with_all),), 52),
-    Planted("a group waits for everybody", AveragingGoesOn, ((Meetings, "_due_s", _never_due),)),
+    Planted("a group waits for everybody", AveragingGoesOn, ((Rendezvous, "_due_s", _never_due),)),
 )  # fmt: skip

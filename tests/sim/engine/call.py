@@ -21,14 +21,14 @@ class Call:
     A stopped peer takes no call; one that dies takes none and ends none of its own.
     """
 
-    __slots__ = ("_deadline", "_life", "asker", "ended", "target_id", "world")
+    __slots__ = ("_deadline", "_lifecycle", "asker", "ended", "target_id", "world")
 
     def __init__(self, world: World[Any], asker: SimPeer, target_id: PeerID) -> None:
         self.world = world
         self.asker = asker
         self.target_id = target_id
         self.ended = False
-        self._life = asker.life
+        self._lifecycle = asker.lifecycle
         self._deadline = 0
         """Of the clock's plans, the one that fails this call."""
 
@@ -86,7 +86,7 @@ class Call:
 
     def _end(self, tell: Callable[..., None], *args: Any) -> bool:
         asker = self.asker
-        if self.ended or not asker.up or asker.life != self._life:
+        if self.ended or not asker.up or asker.lifecycle != self._lifecycle:
             return False
         self.ended = True
         asker.report(tell, *args)

@@ -36,7 +36,7 @@ class SimPeer:
         self.draining = False
         self.comes_back = False
         """It has gone, or leaves, and will be started again."""
-        self.life = 0
+        self.lifecycle = 0
         """Raised by each crash: what was planned before then does not happen, what was known is lost."""
         self.state_life = 0
         """Raised when what was on its disk is lost, too."""
@@ -153,13 +153,13 @@ class SimPeer:
 
     def later(self, delay_s: float, action: Callable[..., None], *args: object) -> None:
         """Do something later unless we have died by then; a stopped process does it when it goes on."""
-        self.world.clock.after(delay_s, self._act, self.life, action, args)
+        self.world.clock.after(delay_s, self._act, self.lifecycle, action, args)
 
-    def _act(self, life: int, action: Callable[..., None], args: tuple[object, ...]) -> None:
-        if not self.up or life != self.life:
+    def _act(self, lifecycle: int, action: Callable[..., None], args: tuple[object, ...]) -> None:
+        if not self.up or lifecycle != self.lifecycle:
             return
         if self.stopped:
-            self.world.clock.after(_STOPPED_POLL_S, self._act, life, action, args)
+            self.world.clock.after(_STOPPED_POLL_S, self._act, lifecycle, action, args)
         else:
             action(*args)
 
@@ -167,26 +167,26 @@ class SimPeer:
 
     def start(self, saved: Any = None) -> None:
         """Boot a fresh process, that finds this on its disk."""
-        self.life += 1
+        self.lifecycle += 1
         self.up = True
         self.stopped = self.draining = self.comes_back = False
         self._wakes_s.clear()
         self.boot(saved)
-        self._announce(self.life)
+        self._announce(self.lifecycle)
 
-    def _announce(self, life: int) -> None:
+    def _announce(self, lifecycle: int) -> None:
         """Tell the directory that we take part, again and again."""
-        if not self.up or life != self.life:
+        if not self.up or lifecycle != self.lifecycle:
             return
         directory = self.world.directory
         if not self.stopped and self.announces:
             directory.announce(self.peer_id)
-        self.world.clock.after(directory.announce_s, self._announce, life)
+        self.world.clock.after(directory.announce_s, self._announce, lifecycle)
 
     def crash(self) -> None:
         """Die without a word. Those who talk to us find that the connection is gone."""
         self.up = False
-        self.life += 1
+        self.lifecycle += 1
         self.world.network.down.add(self.peer_id)
         self.world.changed(self)
         for other in self.world.connected_to(self):

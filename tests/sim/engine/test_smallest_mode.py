@@ -108,10 +108,10 @@ class NeverLess(Checker):
 
     @on(int)
     def tells(self, peer: LargestPeer, number: int) -> None:
-        life = (peer.peer_id, peer.life)
-        if number < self._told.get(life, number):
-            raise self.broken(f"{peer.name} told {self._told[life]} and now {number}")
-        self._told[life] = number
+        lifecycle = (peer.peer_id, peer.lifecycle)
+        if number < self._told.get(lifecycle, number):
+            raise self.broken(f"{peer.name} told {self._told[lifecycle]} and now {number}")
+        self._told[lifecycle] = number
 
 
 class AllKnow(Progress):

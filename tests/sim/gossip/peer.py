@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 _BUSY: Final = "busy"
 _COPY_SHARE: Final = 0.05
 """What copying or averaging a model takes, of a batch."""
-_FAREWELL_S: Final = 2.0
+_SEND_S: Final = 2.0
 """The longest that a process takes to exit."""
 _LOOK_S: Final = 0.2
 """What an extra look into the directory takes."""
@@ -103,14 +103,14 @@ class GossipPeer(SimPeer):
         )
         self._founder = False
         self.begin(self.core)
-        self._look_again(self.life)
+        self._look_again(self.lifecycle)
 
-    def _look_again(self, life: int) -> None:
+    def _look_again(self, lifecycle: int) -> None:
         """Look into the directory, again and again."""
-        if self.up and life == self.life:
+        if self.up and lifecycle == self.lifecycle:
             if not self.stopped:
                 self._look()
-            self.world.clock.after(self.world.look_s, self._look_again, life)
+            self.world.clock.after(self.world.look_s, self._look_again, lifecycle)
 
     def _look(self) -> None:
         directory = self.world.directory
@@ -159,7 +159,7 @@ class GossipPeer(SimPeer):
             case LookForContacts():
                 self.later(_LOOK_S, self._look)
             case Left():
-                self.later(self.world.scaled(_FAREWELL_S) * self.rng.random(), self.gone)
+                self.later(self.world.scaled(_SEND_S) * self.rng.random(), self.gone)
             case _:
                 super().do(effect)
 

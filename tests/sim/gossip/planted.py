@@ -10,8 +10,8 @@ from murmura.protocols.core import Blame
 from murmura.protocols.gossip.events import AnswerPush, ModelArrived, SnapshotTaken
 from murmura.protocols.gossip.gossip import Gossip
 from murmura.protocols.gossip.inbox import Inbox
+from murmura.protocols.gossip.joining import Joiner
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
-from murmura.protocols.gossip.newcomer import Newcomer
 from murmura.protocols.gossip.pushes import Pushes
 from tests.sim.engine.subject import Planted
 from tests.sim.gossip.checkers import (
@@ -74,7 +74,7 @@ def _keep_all(self: Inbox, peers: Any, known: Any = None) -> list[int]:
     return []
 
 
-def _fetched_is_good(self: Newcomer, event: Any, neighbours: Any) -> Any:
+def _fetched_is_good(self: Joiner, event: Any, neighbours: Any) -> Any:
     """A neighbour's model is not compared with an untrained one."""
     return _fetched(self, dataclasses.replace(event, loss=event.own_loss), neighbours)
 
@@ -165,7 +165,7 @@ def _never(*args: Any, **named: Any) -> bool:
 _take, _offer = Inbox.take, Inbox.offer
 _judge, _job_done, _arrived = Gossip._judge, Gossip._job_done, Gossip._arrived
 _push, _owed, _drain = Pushes._push, Pushes._owed, Gossip._drain
-_fetched, _found, _gone = Newcomer.fetched, Neighbourhood.found, Neighbourhood.gone
+_fetched, _found, _gone = Joiner.fetched, Neighbourhood.found, Neighbourhood.gone
 
 SUITE: Final = (
     Planted("what was averaged is averaged again", CountedOnce, ((Inbox, "take", _take_and_keep),)),
@@ -175,7 +175,7 @@ SUITE: Final = (
     Planted("a model of another size is averaged", OnlySound, ((Gossip, "_judge", _judge_any_size),)),
     Planted("a model of another dtype is averaged", OnlySound, ((Gossip, "_judge", _judge_any_dtype),)),
     Planted("a former neighbour's model is averaged", OnlySound, ((Inbox, "keep_only", _keep_all),)),
-    Planted("a newcomer takes whatever it is given", OnlySound, ((Newcomer, "fetched", _fetched_is_good),)),
+    Planted("a newcomer takes whatever it is given", OnlySound, ((Joiner, "fetched", _fetched_is_good),)),
     Planted("a copy is pushed without a look at its numbers", NothingBrokenSpreads,
             ((Gossip, "_job_done", _copy_is_finite),)),
     Planted("a roll-back is no new epoch", NothingBrokenSpreads, ((Gossip, "_new_epoch", _nothing),)),
@@ -189,7 +189,7 @@ SUITE: Final = (
     Planted("a lost peer stays a neighbour", DeadIsReplaced, ((Neighbourhood, "gone", _nothing),)),
     Planted("training waits for a full buffer", TrainingNeverWaits, ((Gossip, "_may_begin", _begins_when_full),)),
     Planted("a newcomer waits for who does not answer", TrainingNeverWaits,
-            ((Newcomer, "failed", _no_effects),)),
+            ((Joiner, "failed", _no_effects),)),
     Planted("who has trained all its batches trains on", TrainingNeverWaits,
             ((Gossip, "finished", property(_never_finished)),)),
     Planted("who leaves waits for its pushes", LeavesInTime, ((Gossip, "_drain", _drain_without_deadline),), first_seed=23),

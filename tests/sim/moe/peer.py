@@ -97,7 +97,7 @@ _NODES_S: Final = 5.0
 _FIRST_NODES_S: Final = 1.0
 _WRITE_AGAIN_S: Final = 2.0
 _PROBES: Final = 2
-_FAREWELL_S: Final = 2.0
+_SEND_S: Final = 2.0
 
 
 class MoePeer(SimPeer):
@@ -319,7 +319,7 @@ class MoePeer(SimPeer):
             case Announce():
                 self.announce()
             case Left():
-                self.later(self.world.scaled(_FAREWELL_S) * self.rng.random(), self.gone)
+                self.later(self.world.scaled(_SEND_S) * self.rng.random(), self.gone)
             case Appoint() | Name() | Replicate() | RefuseReplica() | AverageWith():
                 self.replicas.do(effect)
             case StopServing() | Release():

@@ -21,7 +21,7 @@ _SHELL_ONLY: Final = (
     "settings",
 )
 """Modules used by the shells alone: the wire form of calls, signatures, checks of tensors, the table of the run file."""
-_FROM_DISK: Final = ("companions", "muster", "lost_majority", "restart", "merge")
+_FROM_DISK: Final = ("former_members", "resume_quorum", "lost_majority", "restart", "merge")
 """How a run goes on that has lost its members: `tests.sim.restart` walks through these."""
 
 _TOO_MANY: Final = "needs thousands of peers; a unit test has a smaller limit"

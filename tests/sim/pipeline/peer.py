@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeAlias, assert_never
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import (
-    FAREWELLS_MAX,
+    LAST_RECORDS_MAX,
     Admitted,
     ApplyStep,
     DiscardGradient,
@@ -56,7 +56,7 @@ DRAIN_S = 25.0
 _REST_S = 5.0
 """So long before that it takes part in no further step, and then writes what it has."""
 _LOOK_S = 0.1
-_FAREWELL_S = 5.0
+_SEND_S = 5.0
 """The longest that a node stays to tell the others by which record it left."""
 _ALMOST = 0.95
 """Of a heartbeat: nobody wakes twice because two clocks differ a little."""
@@ -105,7 +105,7 @@ class PipelinePeer(SimPeer):
     def start(self, saved: SavedState | None = None) -> None:
         """Boot a fresh process, that finds this state on its disk."""
         super().start(saved)
-        self._beat(self.life)
+        self._beat(self.lifecycle)
 
     def boot(self, saved: SavedState | None) -> None:
         """Make the cores, and load what was on the disk."""
@@ -162,9 +162,9 @@ class PipelinePeer(SimPeer):
         )
         self.perform(self.ledger.start())
 
-    def _beat(self, life: int) -> None:
+    def _beat(self, lifecycle: int) -> None:
         """Let time pass in the cores, once a heartbeat."""
-        if not self.up or life != self.life:
+        if not self.up or lifecycle != self.lifecycle:
             return
         settings = self.world.settings
         self._expect_beat()
@@ -180,7 +180,7 @@ class PipelinePeer(SimPeer):
             if leader is not None:
                 self.trainer.rewire(leader)
             self.train(TrainerTick(now_s))
-        self.world.clock.after(settings.heartbeat_s, self._beat, life)
+        self.world.clock.after(settings.heartbeat_s, self._beat, lifecycle)
 
     def _find_out(self, now_s: float) -> None:
         """See that a member computes something wrong: only a leader makes use of that."""
@@ -209,7 +209,7 @@ class PipelinePeer(SimPeer):
         self.trainer.paused = True
         self.handle(DrainWanted(self.now_s))
         if self.ledger.member is None:
-            self._say_farewell()
+            self._send_last_record()
         else:
             hurry = random.Random(f"hurry/{self.world.seed}/{self.name}")
             is_short = hurry.random() < self.world.faults.short_drains
@@ -233,17 +233,17 @@ class PipelinePeer(SimPeer):
         self.world.log(f"{self.name} leaves at its deadline")
         self.gone()
 
-    def _say_farewell(self) -> None:
+    def _send_last_record(self) -> None:
         """Stay a moment, no member any more, until the others know by which record we left."""
         self.train(NodeLeaves(self.now_s))
         record = self.ledger.record
         if record is not None:
             members = record.members
-            if len(members) > FAREWELLS_MAX:
-                members = tuple(self.rng.sample(members, FAREWELLS_MAX))
+            if len(members) > LAST_RECORDS_MAX:
+                members = tuple(self.rng.sample(members, LAST_RECORDS_MAX))
             for member in members:
                 self.world.deliver(self, Send(member.peer, Records((record,), record.index)))
-        self.later(self.world.scaled(_FAREWELL_S) * self.rng.random(), self.gone)
+        self.later(self.world.scaled(_SEND_S) * self.rng.random(), self.gone)
 
     # --- ledger ---
 
@@ -308,7 +308,7 @@ class PipelinePeer(SimPeer):
         if self.draining and (effect.let_go or holds is None):
             if effect.let_go:
                 self.world.gave_up(self)
-            self._say_farewell()
+            self._send_last_record()
             return
         self._join(holds)
         if self.draining:

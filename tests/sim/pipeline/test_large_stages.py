@@ -30,8 +30,8 @@ class LimitedPeer(PipelinePeer):
         super()._join(holds)
         self.ledger.fits = self.fits
 
-    def _beat(self, life: int) -> None:
-        super()._beat(life)
+    def _beat(self, lifecycle: int) -> None:
+        super()._beat(lifecycle)
         world, record, leader_id = self.world, self.ledger.record, self.ledger.leader_peer
         if not self.up or self.stopped or record is None or leader_id not in world.peers:
             return

@@ -19,7 +19,7 @@ FAULTY_S = 60.0
 class RejectingPeer(PipelinePeer):
     def _join(self, holds):
         super()._join(holds)
-        self.ledger._pulse.is_relayed = lambda peer: peer[-1] % 2 == 0
+        self.ledger._detector.is_relayed = lambda peer: peer[-1] % 2 == 0
 
     def handle(self, event):
         is_faulty = isinstance(event, ReduceFinished) and self.world.clock.now_s < FAULTY_S

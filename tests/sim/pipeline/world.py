@@ -271,13 +271,13 @@ class PipelineWorld(World[PipelinePeer]):
             return "too many peers to begin"
         for stage in range(self.settings.stages) if self.step > self.first_step else ():
             holders = self.holders.get((stage, self.step), set())
-            if not any(self._still_holds(peer_id, life) for peer_id, life in holders):
+            if not any(self._still_holds(peer_id, lifecycle) for peer_id, lifecycle in holders):
                 return f"all copies of stage {stage} at step {self.step}"
         return None
 
-    def _still_holds(self, peer_id: PeerID, life: int) -> bool:
+    def _still_holds(self, peer_id: PeerID, lifecycle: int) -> bool:
         peer = self.peers[peer_id]
-        return peer.up and peer.state_life == life
+        return peer.up and peer.state_life == lifecycle
 
 
 def _names(record: Record) -> str:

@@ -31,8 +31,8 @@ _EXCUSED: Final = {
 
 MEASURED: Final = Measured(
     {
-        "murmura.protocols.pipeline.companions": _CORES / "companions.py",
-        "murmura.protocols.pipeline.muster": _CORES / "muster.py",
+        "murmura.protocols.pipeline.former_members": _CORES / "companions.py",
+        "murmura.protocols.pipeline.resume_quorum": _CORES / "muster.py",
         "murmura.protocols.pipeline.restart": _CORES / "restart.py",
         "murmura.protocols.pipeline.merge": _CORES / "merge.py",
     },

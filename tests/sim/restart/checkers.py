@@ -172,12 +172,12 @@ class SameWhileWaiting(RestartChecker):
     def tells(self, peer: RestartPeer, tell: Tell) -> None:
         if not isinstance(tell.message, Back) or peer.disk.damaged:
             return
-        said, life = tell.message.incarnation, (peer.state_life, peer.disk.lives)
-        if self._waits_as.setdefault(peer.name, (said, life)) == (said, life):
+        said, lifecycle = tell.message.incarnation, (peer.state_life, peer.disk.lives)
+        if self._waits_as.setdefault(peer.name, (said, lifecycle)) == (said, lifecycle):
             return
-        if self._waits_as[peer.name][1] == life:
+        if self._waits_as[peer.name][1] == lifecycle:
             raise self.broken(f"{peer.name} waits as {said}, and waited as another one before")
-        self._waits_as[peer.name] = said, life
+        self._waits_as[peer.name] = said, lifecycle
 
 
 class ByWordOnly(RestartChecker):

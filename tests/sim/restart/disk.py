@@ -7,7 +7,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.companions import Companions, decides_after
+from murmura.protocols.pipeline.former_members import FormerMembers, decides_after
 from murmura.protocols.pipeline.restart_events import Disk, Vote
 from murmura.protocols.pipeline.restart_messages import Offer
 from murmura.protocols.pipeline.view import Record, is_of_history
@@ -93,10 +93,10 @@ class SimDisk:
         """As the daemon's shell does it (swarm.pipeline.restarting)."""
         records = [self.committed[offer.lineage] for offer in self.claims]
         oldest = min(records, key=lambda record: (record.epoch, record.index), default=None)
-        companions = Companions(oldest)
+        former_members = FormerMembers(oldest)
         for record in (*self.journal, *records):
-            companions.add(record)
-        return companions.peers
+            former_members.add(record)
+        return former_members.peers
 
 
 def holders(disks: dict[PeerID, SimDisk], record: Record) -> dict[int, set[PeerID]]:

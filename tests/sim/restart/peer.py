@@ -76,7 +76,7 @@ class RestartPeer(SimPeer):
         self.has_word, self.new_epoch = self.new_epoch, False
         self._votes.clear()
         if saved is None:
-            if self.life > 1:
+            if self.lifecycle > 1:
                 self.disk = SimDisk()
             self.wants_in = True
             return

@@ -71,14 +71,14 @@ class CheckedOnce(checker.Checker):
 
     @on(Check)
     def check(self, peer: AuditingPeer, effect: Check) -> None:
-        work = peer.peer_id, peer.life, effect.place, effect.member
+        work = peer.peer_id, peer.lifecycle, effect.place, effect.member
         self._witness[peer.peer_id] = effect.witness
         if work in self._known or (work, effect.witness) in self._known:
             raise self.broken(f"{peer.name} recomputes the work of member {effect.member} again")
 
     @on(Checked)
     def checked(self, peer: AuditingPeer, event: Checked) -> None:
-        work = peer.peer_id, peer.life, event.place, event.member
+        work = peer.peer_id, peer.lifecycle, event.place, event.member
         if event.outcome in ("right", "wrong"):
             self._known.add(work)
         elif event.outcome != "unknown":  # only another accuser can supply what was missing

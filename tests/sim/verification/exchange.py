@@ -13,7 +13,7 @@ from murmura.protocols.verification.messages import (
     group_digest,
     sum_matter,
 )
-from murmura.protocols.verification.words import Word, digest, sign
+from murmura.protocols.verification.statements import SignedStatement, digest, sign
 
 RUN = RunID(b"simulated run".ljust(32))
 CHUNKS = 4
@@ -65,7 +65,7 @@ class Exchange:
             if peer != listener and peer not in self.newcomers
         )
 
-    def _summed(self, peer: PeerID, place: bytes, face: int) -> Word:
+    def _summed(self, peer: PeerID, place: bytes, face: int) -> SignedStatement:
         said = digest("sum", self.number, bytes(peer), face)
         return sign(SimSigner(peer), RUN, sum_matter(place), said)
 

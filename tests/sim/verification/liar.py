@@ -22,7 +22,7 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
 from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict
-from murmura.protocols.verification.words import Word, digest, sign
+from murmura.protocols.verification.statements import SignedStatement, digest, sign
 from tests.sim.verification.exchange import CHUNKS, RUN, Exchange, SimSigner
 
 FALSE_WORK: Final = "hands in false work"
@@ -59,7 +59,7 @@ def babble(rng: random.Random, secret: bytes, place: bytes, said: Sequence[bytes
     """
     signature, member = rng.randbytes(64), rng.randrange(len(said) + 1)
     about = said[member] if member < len(said) else secret
-    words = tuple(Word(rng.randbytes(32), signature) for _ in said)
+    words = tuple(SignedStatement(rng.randbytes(32), signature) for _ in said)
     lies: tuple[Cast, ...] = (
         Reveal(place, secret, words),
         Reveal(place, about, words),

@@ -8,9 +8,9 @@ from typing import Any, Final
 from murmura.protocols.core import Blame
 from murmura.protocols.verification import audit
 from murmura.protocols.verification.audit import Audit
-from murmura.protocols.verification.drawing import draw_pairs
 from murmura.protocols.verification.events import Check, Found
 from murmura.protocols.verification.evidence import Judgement
+from murmura.protocols.verification.selection import draw_pairs
 from murmura.protocols.verification.suspensions import Suspensions
 from tests.sim.engine.subject import Planted
 from tests.sim.verification.checkers import (

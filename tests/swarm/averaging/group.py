@@ -17,7 +17,7 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import Hello
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
-from murmura.swarm.averaging.notary import Notary
+from murmura.swarm.averaging.commitments import Committer
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.hosting.compute import ComputeThread
@@ -62,7 +62,7 @@ class Group:
     stack: AsyncExitStack
     nursery: trio.Nursery
     options: dict[str, Any]
-    notary_of: Callable[[SeededSigner, Caller, ComputeThread], Notary] | None = None
+    notary_of: Callable[[SeededSigner, Caller, ComputeThread], Committer] | None = None
 
     async def add(self) -> Node:
         """Let one more peer come, known to nobody yet."""
@@ -71,9 +71,9 @@ class Group:
         guard = Guard()
         codec = await self.stack.enter_async_context(ComputeThread("codec", queue_max=1024))
         caller = Caller(host, hello=Hello(run=RUN), guard=guard, limits=LIMITS)
-        notary = self.notary_of(signer, caller, codec) if self.notary_of is not None else None
+        committer = self.notary_of(signer, caller, codec) if self.notary_of is not None else None
         averager = Averager(
-            host.peer_id, caller, codec, rng=random.Random(len(self.nodes)), notary=notary,
+            host.peer_id, caller, codec, rng=random.Random(len(self.nodes)), committer=committer,
             **self.options,
         )  # fmt: skip
         caller.on_unreachable = averager.lost

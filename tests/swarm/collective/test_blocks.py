@@ -23,7 +23,7 @@ def vectors(holder):
 def test_blocks_give_the_same_bits(spec, tmp_path, monkeypatch):
     def outcome(alone):
         donor, joiner = (
-            Holder(born().learner, spec, folder=tmp_path, room_bytes=0) for _ in range(2)
+            Holder(born().learner, spec, folder=tmp_path, spare_bytes=0) for _ in range(2)
         )
         for step in range(4):
             fragment = step % spec.fragments
@@ -57,10 +57,10 @@ def test_a_bad_value_in_any_block_changes_nothing(index, monkeypatch):
     assert torch.equal(vectors(holder), before)
 
 
-@pytest.mark.parametrize(("room_bytes", "count"), [(1 << 30, 1), (0, 0)])
-def test_at_most_the_outer_gradient_is_allocated(room_bytes, count, tmp_path, monkeypatch):
+@pytest.mark.parametrize(("spare_bytes", "count"), [(1 << 30, 1), (0, 0)])
+def test_at_most_the_outer_gradient_is_allocated(spare_bytes, count, tmp_path, monkeypatch):
     treat_as_large(monkeypatch)
-    holder = Holder(born().learner, ADAPTIVE, folder=tmp_path, room_bytes=room_bytes)
+    holder = Holder(born().learner, ADAPTIVE, folder=tmp_path, spare_bytes=spare_bytes)
     mean, state, whole = holder.outer_gradient(0), holder.state(0)[1], holder.whole()[1]
     with Allocations(above=len(mean) // 2) as allocations:
         holder.propose(0)

@@ -129,8 +129,8 @@ class Scene:
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": Rates()}
         context = RunContext(
             run=RUN, signer=signer, verify=verify_signature, host=host, directory=None,  # type: ignore[arg-type]
-            wishes=NodeOptions(), founding=lambda: None, folder=self.folder, life=None,  # type: ignore[arg-type]
-            keeper=None,  # type: ignore[arg-type]
+            options=NodeOptions(), founding=lambda: None, folder=self.folder, lifecycle=None,  # type: ignore[arg-type]
+            checkpoints=None,  # type: ignore[arg-type]
             refuses_work=lambda: None, rng=random.Random(seed), unix_s=lambda: 1e9, **shared,
         )  # fmt: skip
         limits: dict[str, Any] = {"limits": Limits(body_bytes_max=1 << 24)}

@@ -73,7 +73,7 @@ def test_whoever_recomputes_has_the_same_bytes(tmp_path: Path) -> None:
     for step in range(3):
         worker.train(step)
         validator.train(step)
-    line, steps = worker.handed_in()
+    line, steps = worker.submitted()
     replayed = validator.begin_again(line, one)
     assert replayed is not None
     for _ in range(steps):

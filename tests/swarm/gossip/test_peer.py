@@ -106,8 +106,8 @@ async def open_scene(tmp_path: Path, *, known: bool = True) -> AsyncIterator[Sce
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": Rates()}
         context = RunContext(
             run=RUN, signer=own, verify=verify_signature, host=host, directory=None,  # type: ignore[arg-type]
-            wishes=NodeOptions(), founding=lambda: None, folder=tmp_path, life=None,  # type: ignore[arg-type]
-            keeper=None,  # type: ignore[arg-type]
+            options=NodeOptions(), founding=lambda: None, folder=tmp_path, lifecycle=None,  # type: ignore[arg-type]
+            checkpoints=None,  # type: ignore[arg-type]
             refuses_work=lambda: None, rng=random.Random(0), unix_s=lambda: 1e9, **shared,
         )  # fmt: skip
         limits: dict[str, Any] = {"limits": Limits()}

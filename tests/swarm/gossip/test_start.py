@@ -125,9 +125,9 @@ async def open_node(
 
     context = RunContext(
         run=run, signer=signer, verify=verify_signature, host=host, directory=dht.directory(signer),
-        wishes=NodeOptions(), founding=founding, folder=runs / str(run.run_id),
-        life=SimpleNamespace(needs_state=nothing, has_state=nothing),
-        keeper=NothingKept(),
+        options=NodeOptions(), founding=founding, folder=runs / str(run.run_id),
+        lifecycle=SimpleNamespace(needs_state=nothing, has_state=nothing),
+        checkpoints=NothingKept(),
         refuses_work=lambda: None, rng=random.Random(number), unix_s=lambda: 1.8e9, **shared,
     )  # fmt: skip
     mode = GossipMode(context)

@@ -109,7 +109,7 @@ class SwarmNode:
         self.journal: list[Record] = []
         self.reasons: list[str] = []
         self.scope = trio.CancelScope()
-        self._life = trio.CancelScope()
+        self._lifecycle = trio.CancelScope()
         self._points: list[tuple[Point, Callable[[], None]]] = []
 
     @property
@@ -130,13 +130,13 @@ class SwarmNode:
         rng = random.Random(self.peer_id)
         with self.scope:
             while True:
-                with trio.CancelScope() as self._life:
+                with trio.CancelScope() as self._lifecycle:
                     async with (
                         open_resources(
                             self.host,
                             self.swarm.run.run_id,
                             batch_max=JOINED_MICROBATCHES,
-                            room_bytes=self.swarm.room_bytes,
+                            spare_bytes=self.swarm.spare_bytes,
                             **self._shared,
                         ) as self.resources,
                         open_peer(
@@ -178,7 +178,7 @@ class SwarmNode:
     async def fail(self) -> None:
         """End the peer as an error in it would, and make it anew, as the supervisor does."""
         before = self.opened
-        self._life.cancel()
+        self._lifecycle.cancel()
         await self.swarm.until(lambda: self.opened is not before)
 
     def at(self, point: Point, action: Callable[[], None]) -> None:
@@ -243,7 +243,7 @@ class SmallSwarm:
         self.nursery = nursery
         self.nodes: list[SwarmNode] = []
         self.directory_is_out = False
-        self.room_bytes = 16 << 20
+        self.spare_bytes = 16 << 20
         self.start_folders: list[Path] = []
         """The run's folder on each node's disk, in a run that goes on from a checkpoint; one is used up per node."""
         self.records: dict[int, Record] = {}

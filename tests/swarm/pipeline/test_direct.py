@@ -88,7 +88,7 @@ def test_what_is_gone_is_made_again(fault: str) -> None:
 def test_without_room_all_goes_through_the_trainer() -> None:
     async def main() -> None:
         async with open_swarm(direct_run()) as swarm:
-            swarm.room_bytes = 0
+            swarm.spare_bytes = 0
             await six_nodes(swarm)
             fetched = trio.Event()
             for node in swarm.nodes:

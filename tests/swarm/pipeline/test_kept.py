@@ -16,9 +16,9 @@ PLENTY = 1 << 30
 X = tensors_of(tiny_dataset(RUN).training_batch(0, 0))[0]
 
 
-def stages(room_bytes: int = PLENTY) -> tuple[HostedStage, HostedStage]:
+def stages(spare_bytes: int = PLENTY) -> tuple[HostedStage, HostedStage]:
     """Return one that keeps activations, and one that computes them again."""
-    return HostedStage(RUN, 0, room_bytes=room_bytes), HostedStage(RUN, 0)
+    return HostedStage(RUN, 0, spare_bytes=spare_bytes), HostedStage(RUN, 0)
 
 
 def computed(stage: HostedStage, monkeypatch: pytest.MonkeyPatch) -> list[int]:
@@ -50,7 +50,7 @@ def test_a_backward_of_what_was_kept_computes_nothing_again(
 
 
 def test_a_stage_in_the_middle_passes_the_same_gradient_down() -> None:
-    keeps, repeats = HostedStage(RUN, 1, room_bytes=PLENTY), HostedStage(RUN, 1)
+    keeps, repeats = HostedStage(RUN, 1, spare_bytes=PLENTY), HostedStage(RUN, 1)
     x = torch.randn_like(stages()[1].forward(X))
     grad_y = torch.randn_like(keeps.forward(x, key=1))
     down = keeps.backward(x, grad_y, count=True, key=1)

@@ -16,7 +16,7 @@ from murmura.protocols.gossip.events import (
 )
 from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import on
-from tests.sim.gossip.checkers.checker import Checker, Life, life_of
+from tests.sim.gossip.checkers.checker import Checker, Lifecycle, life_of
 
 if TYPE_CHECKING:
     from tests.sim.gossip.peer import GossipPeer
@@ -31,8 +31,8 @@ class CountedOnce(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._arrived: dict[tuple[Life, int], ModelArrived] = {}
-        self._newest: dict[tuple[Life, PeerID, int], tuple[int, int]] = {}
+        self._arrived: dict[tuple[Lifecycle, int], ModelArrived] = {}
+        self._newest: dict[tuple[Lifecycle, PeerID, int], tuple[int, int]] = {}
 
     @on(ModelArrived)
     def arrived(self, peer: GossipPeer, event: ModelArrived) -> None:
@@ -40,8 +40,8 @@ class CountedOnce(Checker):
 
     @on(ContactsFound)
     def looked_up(self, peer: GossipPeer, event: ContactsFound) -> None:
-        life, named = life_of(peer), set(event.peers)
-        for key in [k for k in self._newest if k[0] == life and k[1] not in named]:
+        lifecycle, named = life_of(peer), set(event.peers)
+        for key in [k for k in self._newest if k[0] == lifecycle and k[1] not in named]:
             del self._newest[key]
 
     @on(AverageModels)
@@ -66,7 +66,7 @@ class OnlySound(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._arrived: dict[tuple[Life, int], ModelArrived | ModelFetched] = {}
+        self._arrived: dict[tuple[Lifecycle, int], ModelArrived | ModelFetched] = {}
 
     @on(ModelArrived, ModelFetched)
     def arrived(self, peer: GossipPeer, event: ModelArrived | ModelFetched) -> None:
@@ -103,7 +103,7 @@ class NothingBrokenSpreads(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._good: dict[Life, int] = {}
+        self._good: dict[Lifecycle, int] = {}
 
     @on(SnapshotTaken)
     def copied(self, peer: GossipPeer, event: SnapshotTaken) -> None:

@@ -12,7 +12,7 @@ from murmura.protocols.gossip.events import (
 )
 from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import on
-from tests.sim.gossip.checkers.checker import Checker, Life, life_of
+from tests.sim.gossip.checkers.checker import Checker, Lifecycle, life_of
 
 if TYPE_CHECKING:
     from tests.sim.gossip.peer import GossipPeer
@@ -52,9 +52,9 @@ class TrafficBounded(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._calls: dict[tuple[Life, int], PeerID] = {}
-        self._on_way: Counter[tuple[Life, PeerID]] = Counter()
-        self._last: dict[tuple[Life, PeerID], tuple[int, int]] = {}
+        self._calls: dict[tuple[Lifecycle, int], PeerID] = {}
+        self._on_way: Counter[tuple[Lifecycle, PeerID]] = Counter()
+        self._last: dict[tuple[Lifecycle, PeerID], tuple[int, int]] = {}
 
     @on(PushModel)
     def pushes(self, peer: GossipPeer, effect: PushModel) -> None:

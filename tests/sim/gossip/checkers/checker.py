@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from tests.sim.gossip.peer import GossipPeer
     from tests.sim.gossip.world import GossipWorld
 
-Life: TypeAlias = tuple[PeerID, int]
+Lifecycle: TypeAlias = tuple[PeerID, int]
 
 
 class Checker(checker.Checker):
@@ -23,5 +23,5 @@ class Checker(checker.Checker):
         super().__init__(world)
 
 
-def life_of(peer: GossipPeer) -> Life:
-    return peer.peer_id, peer.life
+def life_of(peer: GossipPeer) -> Lifecycle:
+    return peer.peer_id, peer.lifecycle

@@ -15,7 +15,7 @@ from murmura.protocols.gossip.messages import Leaving
 from murmura.protocols.gossip.neighbourhood import FAILURES_MAX, OUT_S
 from murmura.protocols.ids import PeerID
 from tests.sim.engine.checker import Progress, on
-from tests.sim.gossip.checkers.checker import Checker, Life, life_of
+from tests.sim.gossip.checkers.checker import Checker, Lifecycle, life_of
 
 if TYPE_CHECKING:
     from tests.sim.gossip.peer import GossipPeer
@@ -34,16 +34,16 @@ class DeadIsReplaced(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._calls: dict[tuple[Life, int], PeerID] = {}
-        self._failures: dict[tuple[Life, PeerID], tuple[float, int]] = {}
+        self._calls: dict[tuple[Lifecycle, int], PeerID] = {}
+        self._failures: dict[tuple[Lifecycle, PeerID], tuple[float, int]] = {}
         """How often in a row, in the time that it has been a neighbour, by when that began."""
-        self._dead_s: dict[tuple[Life, PeerID], float] = {}
+        self._dead_s: dict[tuple[Lifecycle, PeerID], float] = {}
 
     @on(PushModel)
     def pushes(self, peer: GossipPeer, effect: PushModel) -> None:
-        life = life_of(peer)
-        self._calls[life, effect.call] = effect.peer
-        since_s = self._dead_s.pop((life, effect.peer), None)
+        lifecycle = life_of(peer)
+        self._calls[lifecycle, effect.call] = effect.peer
+        since_s = self._dead_s.pop((lifecycle, effect.peer), None)
         if since_s is not None and peer.now_s - since_s < OUT_S - _EPS_S:
             raise self.broken(
                 f"{peer.name} pushes to {effect.peer.decode()} {peer.now_s - since_s:.1f} s after it was lost"

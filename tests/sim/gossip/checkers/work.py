@@ -15,7 +15,7 @@ from murmura.protocols.gossip.events import (
     TrainBatch,
 )
 from tests.sim.engine.checker import on
-from tests.sim.gossip.checkers.checker import Checker, Life, life_of
+from tests.sim.gossip.checkers.checker import Checker, Lifecycle, life_of
 
 if TYPE_CHECKING:
     from tests.sim.gossip.peer import GossipPeer
@@ -33,10 +33,10 @@ class TrainingNeverWaits(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._busy: set[Life] = set()
-        self._began_s: dict[Life, float] = {}
+        self._busy: set[Lifecycle] = set()
+        self._began_s: dict[Lifecycle, float] = {}
         """The newest batch, by the peer's own clock."""
-        self._starting_s: dict[Life, float] = {}
+        self._starting_s: dict[Lifecycle, float] = {}
 
     @on(TrainBatch, TakeSnapshot, AverageModels, RollBack)
     def begins(self, peer: GossipPeer, effect: Any) -> None:
@@ -85,7 +85,7 @@ class LeavesInTime(Checker):
 
     def __init__(self, world: GossipWorld) -> None:
         super().__init__(world)
-        self._since_s: dict[Life, float] = {}
+        self._since_s: dict[Lifecycle, float] = {}
 
     @on(DrainWanted)
     def told(self, peer: GossipPeer, event: DrainWanted) -> None:

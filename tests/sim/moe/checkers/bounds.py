@@ -12,7 +12,7 @@ from murmura.protocols.moe.messages import HOSTS_MAX, Probe
 from murmura.protocols.moe.placement import HAND_OVERS_MAX
 from murmura.protocols.moe.uid import ExpertUID, Prefix
 from tests.sim.engine.checker import on
-from tests.sim.moe.checkers.checker import Checker, Life, life_of
+from tests.sim.moe.checkers.checker import Checker, Lifecycle, life_of
 from tests.sim.moe.notes import Asked, LookBegun
 
 if TYPE_CHECKING:
@@ -68,9 +68,9 @@ class TrafficBounded(Checker):
 
     def __init__(self, world: MoeWorld) -> None:
         super().__init__(world)
-        self._asked: dict[tuple[Life, ExpertUID, PeerID], float] = {}
-        self._probes: dict[tuple[Life, PeerID], list[float]] = {}
-        self._looks: dict[tuple[Life, Prefix], list[float]] = {}
+        self._asked: dict[tuple[Lifecycle, ExpertUID, PeerID], float] = {}
+        self._probes: dict[tuple[Lifecycle, PeerID], list[float]] = {}
+        self._looks: dict[tuple[Lifecycle, Prefix], list[float]] = {}
 
     @on(Asked)
     def asks(self, peer: MoePeer, note: Asked) -> None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from tests.sim.moe.peer import MoePeer
     from tests.sim.moe.world import MoeWorld
 
-Life: TypeAlias = tuple[PeerID, int]
+Lifecycle: TypeAlias = tuple[PeerID, int]
 
 
 class Checker(checker.Checker):
@@ -37,7 +37,7 @@ class Tenure:
     """One copy of an expert, from when it began to take calls to its end."""
 
     host: PeerID
-    life: int
+    lifecycle: int
     origin: State | None
     version: int
     ended_s: float | None = None
@@ -56,7 +56,7 @@ class TenureChecker(Checker):
         if note.epoch in of:
             self.again(peer, note, of[note.epoch])
         version = note.origin.version if note.origin is not None else 0
-        of[note.epoch] = Tenure(peer.peer_id, peer.life, note.origin, version)
+        of[note.epoch] = Tenure(peer.peer_id, peer.lifecycle, note.origin, version)
 
     @on(ExpertStepped)
     def steps(self, peer: MoePeer, note: ExpertStepped) -> None:
@@ -72,5 +72,5 @@ class TenureChecker(Checker):
         """A generation is used a second time."""
 
 
-def life_of(peer: MoePeer) -> Life:
-    return peer.peer_id, peer.life
+def life_of(peer: MoePeer) -> Lifecycle:
+    return peer.peer_id, peer.lifecycle

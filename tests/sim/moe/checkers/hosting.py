@@ -31,7 +31,7 @@ class OneHostPerGeneration(TenureChecker):
     @on(ExpertStepped)
     def steps(self, peer: MoePeer, note: ExpertStepped) -> None:
         tenure = self.tenures[note.uid].get(note.epoch)
-        if tenure is None or (tenure.host, tenure.life) != life_of(peer):
+        if tenure is None or (tenure.host, tenure.lifecycle) != life_of(peer):
             raise self.broken(f"{peer.name} steps {note.uid} in another's epoch {note.epoch}")
         if note.version != tenure.version + 1:
             raise self.broken(f"{note.uid} goes from version {tenure.version} to {note.version}")

@@ -8,7 +8,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.replicas import HOSTLESS_S, LOST_S, Appoint
 from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import on
-from tests.sim.moe.checkers.checker import Checker, Life, life_of
+from tests.sim.moe.checkers.checker import Checker, Lifecycle, life_of
 from tests.sim.moe.notes import Blended
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ class OnlyReplicasBlend(Checker):
 
     def __init__(self, world: MoeWorld) -> None:
         super().__init__(world)
-        self._appointed: set[tuple[Life, ExpertUID, int, PeerID]] = set()
+        self._appointed: set[tuple[Lifecycle, ExpertUID, int, PeerID]] = set()
 
     @on(Appoint)
     def appoints(self, peer: MoePeer, effect: Appoint) -> None:
@@ -46,7 +46,7 @@ class ReplicasAreFew(Checker):
 
     def __init__(self, world: MoeWorld) -> None:
         super().__init__(world)
-        self._over_s: dict[Life, float] = {}
+        self._over_s: dict[Lifecycle, float] = {}
 
     def looked(self) -> None:
         for peer in self.up():

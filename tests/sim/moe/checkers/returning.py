@@ -16,7 +16,7 @@ from murmura.protocols.moe.events import (
 from murmura.protocols.moe.returning import RETURN_S
 from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import on
-from tests.sim.moe.checkers.checker import Checker, Life, TenureChecker, life_of
+from tests.sim.moe.checkers.checker import Checker, Lifecycle, TenureChecker, life_of
 from tests.sim.moe.notes import HostingBegun, HostingEnded
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class LeftToItsHost(Checker):
 
     def __init__(self, world: MoeWorld) -> None:
         super().__init__(world)
-        self._alive: set[tuple[Life, ExpertUID]] = set()
+        self._alive: set[tuple[Lifecycle, ExpertUID]] = set()
 
     @on(HostRecordsSeen)
     def sees(self, peer: MoePeer, event: HostRecordsSeen) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from murmura.protocols.moe.lookups import PATIENCE_S
 from murmura.protocols.moe.uid import ExpertUID, Place, Prefix
 from tests.sim.engine.checker import on
-from tests.sim.moe.checkers.checker import Checker, Life, TenureChecker, life_of
+from tests.sim.moe.checkers.checker import Checker, Lifecycle, TenureChecker, life_of
 from tests.sim.moe.notes import HostingEnded, SearchEnded
 
 if TYPE_CHECKING:
@@ -145,7 +145,7 @@ class FindsWhatIsThere(TenureChecker):
     def __init__(self, world: MoeWorld) -> None:
         super().__init__(world)
         self._stated_s: dict[tuple[ExpertUID, int], float] = {}
-        self._up_s: dict[Life, float] = {}
+        self._up_s: dict[Lifecycle, float] = {}
 
     def looked(self) -> None:
         now_s = self.world.clock.now_s

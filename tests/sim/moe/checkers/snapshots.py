@@ -19,7 +19,7 @@ from murmura.protocols.moe.events import (
 from murmura.protocols.moe.messages import SnapshotOffer
 from murmura.protocols.moe.uid import ExpertUID
 from tests.sim.engine.checker import on
-from tests.sim.moe.checkers.checker import Checker, Life, TenureChecker, life_of
+from tests.sim.moe.checkers.checker import Checker, Lifecycle, TenureChecker, life_of
 from tests.sim.moe.notes import Faulted, SnapshotStored
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class NothingIsLost(TenureChecker):
         self._since_s: dict[tuple[PeerID, PeerID], float] = {}
         """Since when two nodes have reached each other, as far as was seen."""
         self._lives: dict[PeerID, tuple[int, float]] = {}
-        self._kept_s: dict[tuple[Life, ExpertUID], float] = {}
+        self._kept_s: dict[tuple[Lifecycle, ExpertUID], float] = {}
 
     def looked(self) -> None:
         world, now_s = self.world, self.world.clock.now_s
@@ -65,12 +65,12 @@ class NothingIsLost(TenureChecker):
             for uid, state in peer.kept.items():
                 if state.version and not state.forged:
                     self._kept_s.setdefault((life_of(peer), uid), now_s)
-        lives = {peer.peer_id: peer.life for peer in peers}
+        lives = {peer.peer_id: peer.lifecycle for peer in peers}
         self._lives = {
-            peer: (life, self._lives[peer][1])
-            if self._lives.get(peer, (-1, 0.0))[0] == life
-            else (life, now_s)
-            for peer, life in lives.items()
+            peer: (lifecycle, self._lives[peer][1])
+            if self._lives.get(peer, (-1, 0.0))[0] == lifecycle
+            else (lifecycle, now_s)
+            for peer, lifecycle in lives.items()
         }
 
     @on(Create)
@@ -102,10 +102,10 @@ class OnlyWhatAHostSigned(TenureChecker):
 
     def __init__(self, world: MoeWorld) -> None:
         super().__init__(world)
-        self._seen: dict[tuple[Life, ExpertUID], set[tuple[int, PeerID]]] = {}
-        self._offers: dict[tuple[Life, ExpertUID], list[SnapshotOffer]] = {}
-        self._given: dict[tuple[Life, ExpertUID], SnapshotOffer] = {}
-        self._successors: dict[tuple[Life, ExpertUID, int], PeerID] = {}
+        self._seen: dict[tuple[Lifecycle, ExpertUID], set[tuple[int, PeerID]]] = {}
+        self._offers: dict[tuple[Lifecycle, ExpertUID], list[SnapshotOffer]] = {}
+        self._given: dict[tuple[Lifecycle, ExpertUID], SnapshotOffer] = {}
+        self._successors: dict[tuple[Lifecycle, ExpertUID, int], PeerID] = {}
 
     @on(HostRecordsSeen)
     def sees(self, peer: MoePeer, event: HostRecordsSeen) -> None:

@@ -37,9 +37,9 @@ class PlaceIsKept(Checker):
             )
 
     def _hears_an_honest_one(self, peer: PipelinePeer, known: Record) -> bool:
-        pulse, now_s = peer.ledger._pulse, peer.now_s
+        detector, now_s = peer.ledger._detector, peer.now_s
         return any(
-            pulse.silence(now_s, member.peer) <= pulse.silence_s
+            detector.silence(now_s, member.peer) <= detector.silence_s
             for member in known.members
             if member.peer != peer.peer_id and member.peer not in self.world.liars
         )

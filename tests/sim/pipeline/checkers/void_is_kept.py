@@ -66,7 +66,7 @@ class VoidIsKept(Checker):
             return
         place = (trainer.peer_id, ask.microbatch, ask.stage)
         known = self._unknown.get(place)
-        if known is None or known[:2] != (trainer.life, ask.step):
+        if known is None or known[:2] != (trainer.lifecycle, ask.step):
             return
         _, _, peer, since, attempt = known
         member = trainer.trainer._view.find(peer)
@@ -88,7 +88,7 @@ class VoidIsKept(Checker):
             if ask.count and lost and member is not None:
                 place = (trainer.peer_id, ask.microbatch, ask.stage)
                 self._unknown[place] = (
-                    trainer.life, ask.step, ask.peer, member.since, ask.attempt,
+                    trainer.lifecycle, ask.step, ask.peer, member.since, ask.attempt,
                 )  # fmt: skip
         elif isinstance(event, SettleAnswered) and event.settled is not Settled.PENDING:
             for place, known in list(self._unknown.items()):

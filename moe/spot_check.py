@@ -1,0 +1,193 @@
+"""Whether hosts answer what their experts' states make of the question: looked at by whoever keeps those states.
+
+A node that trains asks hosts all the time, and of some of their experts it keeps one snapshot after the other. An answer that was
+given between two of them is about what both would say: nearer to one of them than they are to each other, as a rule. So nothing
+is sent for this, and no host can tell which of its answers is looked at.
+
+A host that names itself and gives nothing is found as well, so nobody can take an expert from all by claiming it.
+
+Not seen here: a host that spoils the state itself, and answers by it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import torch
+import trio
+from torch import Tensor
+
+from murmura.moe.disk import Held, tensors_of
+from murmura.moe.network import Answered
+from murmura.moe.server import Expert
+from murmura.protocols.frames import TensorSpec
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.messages import SnapshotOffer
+from murmura.protocols.moe.uid import ExpertUID
+from murmura.swarm.hosting.compute import ComputeThread
+
+log = logging.getLogger(__name__)
+
+_ROWS_MAX: Final = 16
+_PAUSE_S: Final = 5.0
+_SHARE: Final = 0.01
+"""Of the compute thread's time, where an expert is large."""
+_STRIKES: Final = 3
+"""Wrong so often, it is no accident."""
+_FORGIVEN: Final = 0.1
+"""Of a strike, by each right answer."""
+_FAR: Final = 0.2
+"""Of the length of an answer: another kind of machine, and steps that led away and back."""
+
+_WITHHELD_S: Final = 120.0
+"""So long all calls of an expert come to nothing before its host is taken for one that withholds it."""
+_CALLS_MIN: Final = 5
+_SILENCES_MAX: Final = 4096
+
+Build: TypeAlias = Callable[[ExpertUID, int, Mapping[str, Tensor] | None], Expert]
+
+
+@dataclass(frozen=True, slots=True)
+class _Noted:
+    host: PeerID
+    age: tuple[int, int]
+    """Generation and version of the expert that answered."""
+    x: Tensor
+    y: Tensor
+
+
+@dataclass(slots=True)
+class _Silence:
+    """Calls that came to nothing, one after the other."""
+
+    since_s: float
+    last_s: float
+    calls: int = 0
+
+
+class SpotChecker:
+    """Of one node, on the hosts of the experts that it keeps.
+
+    Args:
+      kept: what is kept here, by expert.
+      build: makes an expert of a state, on the compute thread.
+      found_false: told of who answers otherwise than its experts would.
+    """
+
+    def __init__(
+        self,
+        kept: Callable[[], Mapping[ExpertUID, SnapshotOffer]],
+        build: Build,
+        compute: ComputeThread,
+        codec: ComputeThread,
+        *,
+        found_false: Callable[[PeerID], None],
+    ) -> None:
+        self.looks = 0
+        self.found = 0
+        """Hosts, each as often as it was found false."""
+        self._kept = kept
+        self._build = build
+        self._compute = compute
+        self._codec = codec
+        self._found_false = found_false
+        self._noted: dict[ExpertUID, _Noted] = {}
+        self._silences: dict[tuple[ExpertUID, PeerID], _Silence] = {}
+        self._strikes: dict[PeerID, float] = {}
+        self._due_s = 0.0
+
+    def answered(self, answered: Answered, x: Tensor) -> None:
+        """A host has answered. The first answer after a snapshot is the one that is surely older than the next."""
+        self._silences.pop((answered.uid, answered.peer), None)
+        kept = self._kept().get(answered.uid)
+        if kept is None or kept.host != answered.peer or answered.uid in self._noted:
+            return
+        age = answered.output.epoch, answered.output.version
+        rows = slice(_ROWS_MAX)
+        self._noted[answered.uid] = _Noted(
+            answered.peer, age, x[rows].detach().clone(), answered.y[rows].detach().clone()
+        )
+
+    def absent(self, uid: ExpertUID, host: PeerID) -> None:
+        """A call came to nothing. Who is down is replaced long before this has a consequence."""
+        if uid not in self._kept():
+            return  # we could not take it over
+        now_s = trio.current_time()
+        silence = self._silences.pop((uid, host), None)
+        if silence is None or now_s - silence.last_s > 2 * _WITHHELD_S:
+            silence = _Silence(now_s, now_s)
+        silence.last_s = now_s
+        silence.calls += 1
+        if silence.calls >= _CALLS_MIN and now_s - silence.since_s >= _WITHHELD_S:
+            log.warning(
+                "adopting the experts of an unresponsive host: expert=%s peer=%s", uid, host
+            )
+            self._found_false(host)  # not counted: it may only be slow
+            return
+        self._silences[uid, host] = silence
+        if len(self._silences) > _SILENCES_MAX:
+            del self._silences[next(iter(self._silences))]
+
+    async def renewed(
+        self, uid: ExpertUID, before: Held | None, after: Held, expected: Mapping[str, TensorSpec]
+    ) -> None:
+        """A newer snapshot is kept here: look at what was answered since the one before it, if it is time to."""
+        noted = self._noted.pop(uid, None)
+        if noted is None or before is None:
+            return
+        if trio.current_time() < self._due_s and noted.host not in self._strikes:
+            return
+        hosts = {before.offer.host, after.offer.host, noted.host}
+        generations = {before.offer.epoch, after.offer.epoch, noted.age[0]}
+        if len(hosts) > 1 or len(generations) > 1:
+            return
+        if not before.offer.age <= noted.age <= after.offer.age:
+            return
+        self._due_s = trio.current_time() + _PAUSE_S
+        states = [
+            await self._codec.run_own(tensors_of, held.snapshot, expected)
+            for held in (before, after)
+        ]
+        began_s = trio.current_time()
+        far = await self._compute.run_own(self._is_far, uid, noted, states)
+        now_s = trio.current_time()
+        self._due_s = max(self._due_s, now_s + (now_s - began_s) / _SHARE)
+        self._judge(uid, noted.host, far=far)
+
+    def _is_far(self, uid: ExpertUID, noted: _Noted, states: list[Mapping[str, Tensor]]) -> bool:
+        """On the compute thread."""
+        expert = self._build(uid, noted.age[0], states[0])
+        x = noted.x.to(expert.hosted.device)
+        with torch.no_grad():
+            before = expert.hosted.module(x).cpu()
+            expert.hosted.load(states[1])
+            after = expert.hosted.module(x).cpu()
+        return is_far(noted.y, before, after)
+
+    def _judge(self, uid: ExpertUID, host: PeerID, *, far: bool) -> None:
+        self.looks += 1
+        strikes = self._strikes.pop(host, 0.0) + (1.0 if far else -_FORGIVEN)
+        if far:
+            log.warning("expert output failed a spot check: expert=%s peer=%s", uid, host)
+        if strikes > _STRIKES - 1:
+            self._find_false(host)
+        elif strikes > 0:
+            self._strikes[host] = strikes
+
+    def _find_false(self, host: PeerID) -> None:
+        log.warning("adopting the experts of a faulty host: peer=%s", host)
+        self.found += 1
+        self._found_false(host)
+
+
+def is_far(answer: Tensor, before: Tensor, after: Tensor) -> bool:
+    """Tell whether no expert on its way from one state to the other can have given this answer."""
+    if answer.shape != before.shape:
+        return True
+    moved = float((after - before).norm())
+    size = max(float(before.norm()), float(after.norm()))
+    off = min(float((answer - before).norm()), float((answer - after).norm()))
+    return not off <= 2 * moved + _FAR * size  # true of NaN as well
