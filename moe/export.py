@@ -21,12 +21,12 @@ from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import ByteTransformerSpec, StartSpec, start_digest
 from murmura.protocols.schema import encode
-from murmura.swarm.export.single_file import write_tensors
-from murmura.swarm.export.stored_model import parameters_of
-from murmura.swarm.export.writing import describe
+from murmura.swarm.export.stored_model import StoredModel, parameters_of
+from murmura.swarm.export.writing import write_export
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.mode import ExportRefusedError, RunContext
+from murmura.swarm.mode_info import AS_TRAINED
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.checkpoint import WHOLE
 from murmura.swarm.state.checkpoint_tensors import write_checkpoint
@@ -69,14 +69,14 @@ class Export:
             tensors |= _in_model(uid, state)
             if checkpoint:
                 await whole.add(part_name(uid), state)
-        about = describe(run, whole.step) | {
+        about = {
             "moe": encode(spec),
             "trunks": len(trunks),
             "expert_steps_min": min(versions),
             "expert_steps_max": max(versions),
         }
-        size_bytes = await trio.to_thread.run_sync(write_tensors, path, tensors, about)
-        facts = {"path": str(path), **about, "bytes": size_bytes}
+        gathered = StoredModel(whole.step, tensors, about)
+        facts = await trio.to_thread.run_sync(write_export, path, run, gathered, AS_TRAINED)
         return facts | {"start": encode(await whole.finish())} if checkpoint else facts
 
     async def _trunks(self) -> list[Tensor]:

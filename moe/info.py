@@ -35,10 +35,12 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.data.corpus.opening import open_text, token_count  # loads numpy
+    from murmura.swarm.data.corpus.opening import open_text  # loads numpy
 
     assert isinstance(run.data, TextSpec)
-    return f"{token_count(open_text(run, path=path))} bytes, hash {run.data.sha256[:8]} matches the run"
+    return (
+        f"{len(open_text(run, path=path).tokens)} bytes, hash {run.data.sha256[:8]} matches the run"
+    )
 
 
 def waits_for(section: Mapping[str, Any]) -> str:

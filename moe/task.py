@@ -14,7 +14,7 @@ from murmura.moe.model import auxiliary_loss, build_remote
 from murmura.moe.network import ExpertNetwork
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
-from murmura.swarm.data.corpus.opening import RunText
+from murmura.swarm.data.sequences import RunText
 from murmura.swarm.hosting.progress import check_interrupt
 from murmura.swarm.learner.sample import Sample
 from murmura.swarm.learner.task import Batch, TextTask

@@ -96,13 +96,6 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class Publish:
-    """Publish a hint on the run's topic. Whether anybody hears it does not matter."""
-
-    message: Any
-
-
-@dataclass(frozen=True, slots=True)
 class Blame:
     """A peer broke the protocol in a way that only the core can see."""
 

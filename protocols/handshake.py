@@ -7,16 +7,14 @@ from __future__ import annotations
 
 import dataclasses
 import hmac
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgpack
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import WIRE_VERSION, ErrorReply, Hello, Welcome
-from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.untrusted import decode_untrusted
 
-T = TypeVar("T")
 _PROOF_CONTEXT: Final = "murmura hello"
 
 
@@ -82,21 +80,14 @@ def decode_hello_untrusted(message: Any) -> Hello | ErrorReply:
             f"this node speaks wire version {WIRE_VERSION}, not {min(max(version, -1), 1 << 16)}"
         )
         return ErrorReply(code="wrong-version", reason=reason)
-    return _decode_untrusted(Hello, message)
+    return decode_untrusted(Hello, message)
 
 
 def decode_welcome_untrusted(message: Any) -> Welcome:
     """Read the server's answer to a Hello it accepts. Raises RemoteProtocolError only."""
-    return _decode_untrusted(Welcome, message)
+    return decode_untrusted(Welcome, message)
 
 
 def decode_error_reply_untrusted(message: Any) -> ErrorReply:
     """Read an ERROR frame's message. Raises RemoteProtocolError only."""
-    return _decode_untrusted(ErrorReply, message)
-
-
-def _decode_untrusted(shape: type[T], message: Any) -> T:
-    try:
-        return decode(shape, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a malformed {shape.__name__}: {error}") from error
+    return decode_untrusted(ErrorReply, message)

@@ -8,9 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.untrusted import decode_untrusted
 
 BEGIN_SERVICE: Final = "begin"
 GONE_S: Final = 60.0
@@ -52,7 +51,4 @@ class Beginning:
 
 def begin_reply_untrusted(message: Any) -> BeginReply:
     """Read an answer. Raises RemoteProtocolError only."""
-    try:
-        return decode(BeginReply, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a malformed BeginReply: {error}") from error
+    return decode_untrusted(BeginReply, message)

@@ -10,19 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 from murmura.protocols.addresses import address_problem, host_of, is_public, port_of
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Range, SchemaError, Size, decode
+from murmura.protocols.schema import Range, Size
+from murmura.protocols.untrusted import decode_untrusted
 
 INTRODUCE_SERVICE: Final = "introduce"
 PUNCH_SERVICE: Final = "punch"
 INTRODUCERS: Final = 2
 """Asked at once: one may have just lost the other end."""
 
-T = TypeVar("T")
 Addresses = Annotated[tuple[Annotated[str, Size(1, 256)], ...], Size(0, 2)]
 
 
@@ -96,23 +96,23 @@ def begins(one: PeerID, other: PeerID) -> bool:
 
 def introduce_request_untrusted(message: Any) -> IntroduceRequest:
     """Read what a member asks of a common peer. Raises RemoteProtocolError only, as do the others."""
-    return _decode_untrusted(IntroduceRequest, message)
+    return decode_untrusted(IntroduceRequest, message)
 
 
 def introduce_reply_untrusted(message: Any) -> IntroduceReply:
-    reply = _decode_untrusted(IntroduceReply, message)
+    reply = decode_untrusted(IntroduceReply, message)
     _check_plain(reply.addresses)
     return reply
 
 
 def punch_request_untrusted(message: Any) -> PunchRequest:
-    request = _decode_untrusted(PunchRequest, message)
+    request = decode_untrusted(PunchRequest, message)
     _check_plain(request.addresses)
     return request
 
 
 def punch_reply_untrusted(message: Any) -> PunchReply:
-    return _decode_untrusted(PunchReply, message)
+    return decode_untrusted(PunchReply, message)
 
 
 def _check_plain(addresses: Sequence[str]) -> None:
@@ -123,13 +123,6 @@ def _check_plain(addresses: Sequence[str]) -> None:
             raise RemoteProtocolError(
                 "an address to dial that is more than an IP address and a port"
             )
-
-
-def _decode_untrusted(shape: type[T], message: Any) -> T:
-    try:
-        return decode(shape, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a malformed {shape.__name__}: {error}") from error
 
 
 class Retries:

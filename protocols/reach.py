@@ -8,11 +8,11 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 from murmura.protocols.addresses import is_public
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.schema import Range, SchemaError, Size, decode
+from murmura.protocols.schema import Range, Size
+from murmura.protocols.untrusted import decode_untrusted
 
 REACH_SERVICE: Final = "reach"
 PORTS_MAX: Final = 4
@@ -23,8 +23,6 @@ NO_WAY_IN: Final = (
     " connections cannot be restored; add a small public helper (`murmura help"
     " operations`, At home)"
 )
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,16 +86,9 @@ def reach_from(
 
 def reach_request_untrusted(message: Any) -> ReachRequest:
     """Read a question. Raises RemoteProtocolError only."""
-    return _decode_untrusted(ReachRequest, message)
+    return decode_untrusted(ReachRequest, message)
 
 
 def reach_reply_untrusted(message: Any) -> ReachReply:
     """Read an answer. Raises RemoteProtocolError only."""
-    return _decode_untrusted(ReachReply, message)
-
-
-def _decode_untrusted(shape: type[T], message: Any) -> T:
-    try:
-        return decode(shape, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a malformed {shape.__name__}: {error}") from error
+    return decode_untrusted(ReachReply, message)

@@ -10,12 +10,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias, TypeVar
+from typing import Annotated, Final, TypeAlias
 
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.schema import Natural, SchemaError, Size, decode
-
-T = TypeVar("T")
+from murmura.protocols.schema import Natural, Size
 
 STATE_SERVICE: Final = "state"
 PartName: TypeAlias = Annotated[str, Size(1, 128)]
@@ -39,11 +36,3 @@ class StateReply:
     version: Natural
     root: Root
     """Hash of the manifest."""
-
-
-def state_call_untrusted(shape: type[T], data: Any) -> T:
-    """Check and build a message of this file. Raises RemoteProtocolError only."""
-    try:
-        return decode(shape, data)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a {shape.__name__}: {error.problem}") from error

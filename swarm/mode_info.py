@@ -150,6 +150,21 @@ def merge_of(options: Mapping[str, Any]) -> Merge:
     return "original" if options.get("merged") == "original" else bool(options.get("merged"))
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExportOptions:
+    """The form in which a model is written."""
+
+    merge: Merge = False
+    dtype: str = ""
+    """One of `EXPORT_DTYPES`, or empty for the run's default."""
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> ExportOptions:
+        """Read the options that `Mode.export` receives."""
+        return cls(merge=merge_of(options), dtype=str(options.get("dtype", "")))
+
+
+AS_TRAINED: Final = ExportOptions()
 UnusedSettings: TypeAlias = Iterator[tuple[str, tuple[str, ...], str]]
 """Each is a table, some of its keys, and the circumstance in which they are not used."""
 

@@ -12,10 +12,10 @@ from torch import Tensor
 
 from benchmarks.virtual.swarm import Node
 from murmura.protocols.averaging.events import StartExchange
-from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.plan import member_name, report_of, to_bytes
 from murmura.protocols.collective.votes import Vote
 from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.codecs import codec_at
 from murmura.swarm.averaging.exchange import Exchange, _hash
 from murmura.swarm.calls import Answer, Incoming

@@ -35,7 +35,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
-from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import Endpoint, Endpoints
 
@@ -126,10 +127,7 @@ class Amendments:
         self._feed(Amended(trio.current_time(), self._store.newest()))
 
     async def _answer(self, incoming: Incoming) -> Answer:
-        try:
-            message = decode(Message, incoming.message)
-        except SchemaError as error:
-            raise RemoteProtocolError(f"a bad message about amendments: {error}") from error
+        message = decode_untrusted(Message, incoming.message)
         self._feed(Received(trio.current_time(), incoming.peer, message))
         return Answer({})
 

@@ -13,10 +13,10 @@ import trio
 from murmura.node.amendments.store import Store
 from murmura.node.assembly.node import Node
 from murmura.node.modes import info_of
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode
 from murmura.protocols.state_calls import PartName
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming, Refusal
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.hosting.compute import ComputeThread
@@ -63,10 +63,7 @@ class Gathering:
         self._hashing = trio.Lock()
 
     async def answer(self, incoming: Incoming) -> Answer:
-        try:
-            wanted = decode(Wanted, incoming.message)
-        except SchemaError as error:
-            raise RemoteProtocolError(f"a bad request for a checkpoint: {error}") from error
+        wanted = decode_untrusted(Wanted, incoming.message)
         node = self._node
         is_shared = node.run.shares_steps and wanted.part in self._parts
         async with self._hashing:

@@ -11,15 +11,17 @@ import stat
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
+from murmura.node.cli.options import ChosenNode
 from murmura.node.errors import ConfigError, NodeError, PermissionRefusedError, file_error
 from murmura.node.host.config import settings_pinned
 from murmura.node.host.node_user import NodeUser, followed, owner_of
-from murmura.node.host.paths import Paths, default_state_dir
+from murmura.node.host.paths import default_state_dir
 
 _INPUTS: Final = ("key", "restore", "data", "run_file")
 """Parameters that name something to read. The user gets a copy if it cannot read the original."""
@@ -28,7 +30,7 @@ _HOME_VARIABLES: Final = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "XDG_CACHE_HOME",
 
 def run_as(
     user: NodeUser,
-    paths: Paths,
+    node: ChosenNode,
     command: Callable[..., Any],
     params: dict[str, Any],
     *,
@@ -39,10 +41,10 @@ def run_as(
     Args:
       signs: the command may use root's own owner keys.
     """
-    params = params | {"state_dir": str(user.state_dir)}
+    paths, file = node.paths(), node.config_file
     if paths.runtime_dir.parent != paths.state_dir:
-        params["runtime_dir"] = str(paths.runtime_dir)
-    file = params["config_file"]
+        node = replace(node, runtime_dir=str(paths.runtime_dir))
+    params = params | {"node": replace(node, state_dir=str(user.state_dir))}
     with ExitStack() as stack:
         stack.enter_context(settings_pinned(Path(file) if file else None))
         home = stack.enter_context(_private_folder(user))

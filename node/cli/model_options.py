@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from murmura.node.cli.options import F, FiniteRange, node_options
+from murmura.node.cli.options import ChosenNode, F, FiniteRange, node_options, print_warnings
 from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:
@@ -55,35 +54,31 @@ def compute_options(function: F) -> F:
     return function
 
 
-def load_settings(**given: str | int | None) -> Effective:
+def load_settings(node: ChosenNode, **flags: str | int | None) -> Effective:
     """Read the node's settings with these flags, and load torch with its threads. Raises NodeError."""
-    from murmura.node.host.config import load
     from murmura.node.host.container import cores_available
     from murmura.swarm.hosting.threads import load_torch
 
-    flags = {name: value for name, value in given.items() if value is not None}
-    file = flags.pop("config_file", None)
-    settings = load(flags, config_file=Path(str(file)) if file else None)
+    settings = node.settings(**flags)
     load_torch(settings.config.threads or cores_available())
     return settings
 
 
 def load_source(
-    export: Callable[..., dict[str, Any]],
     *,
     model: Path | None,
     device: str | None,
     threads: int | None,
     trust_chat_template: bool,
-    **places: str | None,
+    node: ChosenNode,
 ) -> Source:
     """Open the model and describe it on stderr. Raises NodeError."""
-    settings = load_settings(device=device, threads=threads, **places)
+    settings = load_settings(node, device=device, threads=threads)
     from murmura.node.serving.source import open_source
+    from murmura.node.stored.export import export_current
 
     def snapshot(path: Path) -> None:
-        for warning in export(path, options={}, folders=(), places=places).get("warnings", ()):
-            click.echo(shown(warning), err=True)
+        print_warnings(export_current(path, settings.paths, {}))
 
     source = open_source(
         model and model.expanduser(),

@@ -7,8 +7,9 @@ import json
 import math
 import re
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -16,6 +17,10 @@ from murmura.node.control.client import ControlClient, open_control
 from murmura.node.host.node_user import node_user
 from murmura.node.host.paths import Paths
 from murmura.protocols.ids import PeerID
+from murmura.protocols.shown import shown
+
+if TYPE_CHECKING:
+    from murmura.node.host.config import Effective
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -23,8 +28,31 @@ _USE_FILES: Final = ("amend", "bench", "chat", "checkpoints", "doctor", "eval", 
 """Commands that use the state directory's files. Root runs them as that directory's owner."""
 
 
+@dataclass(frozen=True, slots=True)
+class ChosenNode:
+    """The node on this machine that a command addresses. All methods raise NodeError."""
+
+    state_dir: str | None = None
+    runtime_dir: str | None = None
+    config_file: str | None = None
+
+    def settings(self, **flags: object) -> Effective:
+        """Read its settings, with further flags. A flag that is None was not given."""
+        from murmura.node.host.config import load
+
+        flags |= {"state_dir": self.state_dir, "runtime_dir": self.runtime_dir}
+        given = {key: value for key, value in flags.items() if value is not None}
+        return load(given, config_file=Path(self.config_file) if self.config_file else None)
+
+    def paths(self) -> Paths:
+        return self.settings().paths
+
+    def connect(self) -> ControlClient:
+        return open_control(self.paths())
+
+
 def node_options(function: F) -> F:
-    """Add --state-dir, --runtime-dir and --config: which of the nodes on this machine is meant."""
+    """Add --state-dir, --runtime-dir and --config, and pass them as the `ChosenNode` `node`."""
 
     @click.option(
         "--state-dir", metavar="DIR", help="The node's state directory, as passed to `murmura run`."
@@ -38,14 +66,15 @@ def node_options(function: F) -> F:
     )
     @functools.wraps(function)
     def wrapper(**params: Any) -> Any:
+        node = ChosenNode(*map(params.pop, ("state_dir", "runtime_dir", "config_file")))
         name = click.get_current_context().find_root().invoked_subcommand
         if name in _USE_FILES and not params.get("model"):
-            paths = paths_of(params["state_dir"], params["runtime_dir"], params["config_file"])
+            paths = node.paths()
             if user := node_user(paths.state_dir):
                 from murmura.node.cli.as_node_user import run_as
 
-                return run_as(user, paths, function, params, signs=name == "amend")
-        return function(**params)
+                return run_as(user, node, function, params, signs=name == "amend")
+        return function(node=node, **params)
 
     return wrapper  # type: ignore[return-value]
 
@@ -114,28 +143,15 @@ def dataset_options(function: F) -> F:
     return text_options(prompt(function))
 
 
-def connect(
-    state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> ControlClient:
-    """Open the control socket of the node that the options name. Raises NodeError."""
-    return open_control(paths_of(state_dir, runtime_dir, config_file))
-
-
-def paths_of(state_dir: str | None, runtime_dir: str | None, config_file: str | None) -> Paths:
-    """Return where the node that the options name keeps its things. Raises NodeError."""
-    from murmura.node.host.config import load
-
-    flags = {"state_dir": state_dir, "runtime_dir": runtime_dir}
-    effective = load(
-        {key: value for key, value in flags.items() if value is not None},
-        config_file=Path(config_file) if config_file else None,
-    )
-    return effective.paths
-
-
 def print_json(data: Any) -> None:
     """Print one JSON object, indented for people, with keys in their own order."""
     click.echo(json.dumps(data, indent=2))
+
+
+def print_warnings(facts: dict[str, Any]) -> None:
+    """Remove the warnings from an export's facts, and print them on standard error."""
+    for warning in facts.pop("warnings", ()):
+        click.echo(shown(warning), err=True)
 
 
 class MemorySizes(click.ParamType[tuple[int, ...]]):

@@ -18,6 +18,7 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.untrusted import decode_untrusted
 
 LENGTH: Final = struct.Struct("<I")
 REQUEST_BYTES_MAX: Final = 64 * 1024
@@ -73,10 +74,7 @@ def body_length_untrusted(raw: bytes, bytes_max: int) -> int:
 
 def request_untrusted(body: bytes) -> Request:
     """Decode a request. Raises RemoteProtocolError only."""
-    try:
-        return decode(Request, unpack_untrusted(body))
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a request: {error}") from error
+    return decode_untrusted(Request, unpack_untrusted(body))
 
 
 def response_untrusted(body: bytes) -> Any:

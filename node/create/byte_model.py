@@ -60,11 +60,6 @@ SIZES: Final = (
 """Smallest first."""
 
 
-def steps_for(size: Size, text_bytes: int, cores: int) -> int:
-    """Return how many steps the text and the time are good for."""
-    return _tokens_for(size, text_bytes, cores, AUTOMATIC) // (BATCH * CONTEXT)
-
-
 def _tokens_per_second(size: Size, cores: int) -> float:
     return cores * FLOPS_PER_CORE / (6 * size.parameters)
 

@@ -19,7 +19,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.records import RECORD_BYTES_MAX
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, Size, encode
+from murmura.protocols.untrusted import decode_untrusted
 
 LENGTH: Final = struct.Struct("<I")
 RECORDS_MAX: Final = 1024
@@ -179,10 +180,7 @@ def question_untrusted(body: bytes) -> tuple[int, Question]:
     """Decode a question. Raises RemoteProtocolError only."""
     match unpack_untrusted(body):
         case {"id": int(number), "ask": str(name), "with": content} if name in QUESTIONS:
-            try:
-                return number, decode(QUESTIONS[name], content)
-            except SchemaError as error:
-                raise RemoteProtocolError(f"not a {name}: {error}") from error
+            return number, decode_untrusted(QUESTIONS[name], content)
     raise RemoteProtocolError("not a request to the dht process")
 
 

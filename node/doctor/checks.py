@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib.metadata
 import importlib.util
-import math
 import os
 import shutil
 import socket
@@ -41,6 +40,7 @@ from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.meminfo import meminfo_bytes
 
 DESCRIPTORS_MIN: Final = 2048
 """768 streams of peers, as many towards p2pd, and room."""
@@ -235,9 +235,8 @@ def _descriptors() -> Finding:
 
 
 def _memory() -> Finding:
-    for line in Path("/proc/meminfo").read_text().splitlines():
-        if line.startswith("MemAvailable:"):
-            available = min(int(line.split()[1]) << 10, memory_limit_bytes() or math.inf)
-            detail = f"{int(available) >> 20} MB available, {cores_available()} CPU cores"
-            return Finding("memory", available >= MEMORY_MIN_BYTES, detail, "close other programs")
-    return Finding("memory", True, "unknown")
+    if (available := meminfo_bytes("MemAvailable")) is None:
+        return Finding("memory", True, "unknown")
+    available = min(available, memory_limit_bytes() or available)
+    detail = f"{available >> 20} MB available, {cores_available()} CPU cores"
+    return Finding("memory", available >= MEMORY_MIN_BYTES, detail, "close other programs")

@@ -14,7 +14,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation, ValidationHistory, best_model_warnings
 from murmura.swarm.export.stored_model import PartsMissingError, StoredModel
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.mode_info import Merge
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint
@@ -26,9 +26,7 @@ def export_best(
     retained: Mapping[BestPart, Checkpoint],
     histories: Sequence[ValidationHistory],
     checkpoints: Sequence[Checkpoint],
-    *,
-    merge: Merge = False,
-    dtype: str = "",
+    options: ExportOptions = AS_TRAINED,
 ) -> dict[str, Any]:
     """Write the best complete model, and return facts and `warnings` about it. Raises NodeError.
 
@@ -41,10 +39,10 @@ def export_best(
         raise no_best_model()
     best = chosen = ranked[0]
     if best.step == run.training.steps and BestPart(WHOLE_MODEL, best) not in retained:
-        facts = export_checkpoints(path, run, checkpoints, step=best.step, merge=merge, dtype=dtype)
+        facts = export_checkpoints(path, run, checkpoints, step=best.step, options=options)
     else:
         chosen, model = _first_complete(run, retained, ranked)
-        facts = write_model(path, run, model, merge=merge, dtype=dtype)
+        facts = write_model(path, run, model, options)
     if chosen == best:
         warnings = best_model_warnings(best.step, run.first_step)
     else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
@@ -15,9 +16,9 @@ from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import ExportError
 from murmura.swarm.export.stored_model import PartsMissingError, StoredModel, load_parameters
-from murmura.swarm.export.writing import describe, save_model
+from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.mode_info import Merge
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
 
 
@@ -27,15 +28,13 @@ def export_checkpoints(
     checkpoints: Sequence[Checkpoint],
     *,
     step: int | None,
-    merge: Merge = False,
-    dtype: str = "",
+    options: ExportOptions = AS_TRAINED,
     final: bool = False,
     refused: Sequence[Refused] = (),
 ) -> dict[str, Any]:
     """Write the newest complete model among the checkpoints, or that of `step`. Raises NodeError.
 
     Args:
-      merge: merge adapters into the base model.
       final: if the run has finished, fail instead of falling back to an older model.
       refused: checkpoints whose manifest is unreadable; the final one may be among them.
     """
@@ -53,26 +52,24 @@ def export_checkpoints(
         for item in refused:
             if item.version >= steps:
                 raise explained(CheckpointRefusedError(f"{item.path}: {item.reason}"))
-    return write_model(path, run, model, merge=merge, dtype=dtype)
+    return write_model(path, run, model, options)
 
 
 def write_model(
-    path: Path, run: RunSpec, model: StoredModel, *, merge: Merge, dtype: str
+    path: Path, run: RunSpec, model: StoredModel, options: ExportOptions = AS_TRAINED
 ) -> dict[str, Any]:
     """Write a model that was read from checkpoints, and return facts about it. Raises NodeError."""
     info = info_of(run.mode)
-    about = describe(run, model.step) | dict(model.about)
     if info.build_exported:
-        about[info.name] = encode(run.table)
+        model = replace(model, about={**model.about, info.name: encode(run.table)})
     try:
         if info.check_export:
             resolve_name(info.check_export)(run, model.parameters)
-        size_bytes = save_model(path, run, model.parameters, about, merge=merge, dtype=dtype)
+        return write_export(path, run, model, options)
     except (DataError, ExportError) as error:
         raise NodeError(str(error)) from error
     except OSError as error:
         raise NodeError(f"cannot write {path}: {error.strerror}") from error
-    return {"path": str(path), "run": run.name, "step": about["step"], "bytes": size_bytes}
 
 
 def _candidates(

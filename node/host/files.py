@@ -10,23 +10,19 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from murmura.node.errors import BusyError, file_error
+from murmura.swarm.state.files import publish
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
-    """Replace `path` by `data`, on disk before it takes the name. Raises NodeError; then the old content is still there."""
+    """Replace `path` by `data`, durably. Raises NodeError, and then leaves the old content."""
     try:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-        temporary = Path(name)
         try:
             with os.fdopen(descriptor, "wb") as file:
                 file.write(data)
-                file.flush()
-                os.fchmod(file.fileno(), mode)
-                os.fsync(file.fileno())
-            temporary.replace(path)
-        except BaseException:
-            temporary.unlink(missing_ok=True)
-            raise
+            publish(Path(name), path, mode=mode)
+        finally:
+            Path(name).unlink(missing_ok=True)
     except OSError as error:
         raise file_error(error, f"cannot write {path}") from error
 

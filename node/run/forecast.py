@@ -16,6 +16,7 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import InstalledModelSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.meminfo import meminfo_bytes
 from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.mode_info import Forecast
 
@@ -50,7 +51,7 @@ class Machine:
 
 def usable_machine(config: NodeConfig) -> Machine:
     """Return the memory that a new run may plan to use here."""
-    host_bytes = _smallest(int(_USABLE_SHARE * _meminfo("MemTotal:")), config)
+    host_bytes = _smallest(int(_USABLE_SHARE * _meminfo("MemTotal")), config)
     return Machine(host_bytes, gpu_memory_bytes(config.device))
 
 
@@ -206,12 +207,12 @@ def _machine(config: NodeConfig, host_bytes: int | None = None) -> Machine:
 
 def memory_total_bytes(config: NodeConfig) -> int:
     """Return what this node may ever have: of the machine, its container, and `memory_max_mb`."""
-    return _smallest(_meminfo("MemTotal:"), config)
+    return _smallest(_meminfo("MemTotal"), config)
 
 
 def memory_free_bytes(config: NodeConfig) -> int:
     """Return what this node may take now."""
-    return _smallest(_meminfo("MemAvailable:"), config)
+    return _smallest(_meminfo("MemAvailable"), config)
 
 
 def _smallest(machine_bytes: int, config: NodeConfig) -> int:
@@ -220,14 +221,8 @@ def _smallest(machine_bytes: int, config: NodeConfig) -> int:
 
 
 def _meminfo(key: str) -> int:
-    """Read one line of /proc/meminfo, in bytes; a number without end where there is none."""
-    try:
-        for line in Path("/proc/meminfo").read_text("ascii").splitlines():
-            if line.startswith(key):
-                return int(line.split()[1]) << 10
-    except (OSError, ValueError, IndexError):
-        pass
-    return 1 << 62
+    """Treat an unknown amount of memory as unlimited."""
+    return meminfo_bytes(key) or 1 << 62
 
 
 def _text_of(count: int) -> str:

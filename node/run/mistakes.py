@@ -7,18 +7,21 @@ import types
 import typing
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.coercion import corrected, value_at
-from murmura.protocols.run import DocumentsSpec, RunSpec, TextSpec
+from murmura.protocols.run import DataSpec, DocumentsSpec, ExamplesSpec, RunSpec, TextSpec
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.data.corpus.source import plain_text_hash
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.report import Report
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.legacy.text import read_text
 from murmura.swarm.data.places import beside
 
+_PRINTS_TABLE: Final = "`murmura config data PATH --kind examples` prints the table"
 _SEE_HELP: Final = "see `murmura help run-file`"
 _MISSING: Final = "is required but missing"
 
@@ -50,7 +53,7 @@ def explained(
     if error.problem == _MISSING and error.path == "data.sha256":
         return ConfigError(f"{where('data')}: {error}", _hash_line(data["data"], folder))
     if error.problem == _MISSING and error.path == "data":
-        return ConfigError(f"{where('')}: {error}", "`murmura config data PATH` prints that table")
+        return ConfigError(f"{where('')}: {error}", _PRINTS_TABLE)
     line = corrected(error.path, value_at(data, error.path), error.problem)
     hint = f"write {line}" if line else error.hint or _SEE_HELP
     return ConfigError(f"{where(error.path)}: {error}", hint)
@@ -94,31 +97,28 @@ def _tables() -> dict[str, tuple[Any, ...]]:
 
 
 def _hash_line(table: dict[str, Any], folder: Path | None) -> str:
-    """Read what the table names, and return the lines that are missing."""
-    usual = "`murmura config data PATH` prints it"
-    kind = table.get("kind")
+    """Read the data that a table names, and return the lines that the table lacks."""
     pattern = table.get("pattern")
-    if kind in ("chats", "examples"):
+    if not isinstance(pattern, str):
+        return _PRINTS_TABLE
+    kind = table.get("kind") or ("text" if pattern.startswith("{stdlib}") else "examples")
+    if kind not in ("text", "documents", "examples"):
         return "`murmura new PATH --model MODEL` writes the whole table"
-    if kind not in (None, "text", "documents") or not isinstance(pattern, str):
-        return usual
-    # Who has written no kind yet has letters and documents, but for source code, which is text as it stands.
-    chosen = kind or ("text" if pattern.startswith("{stdlib}") else "documents")
     try:
-        spec: TextSpec = decode(
-            DocumentsSpec if chosen == "documents" else TextSpec,
-            table | {"kind": chosen, "sha256": "0" * 64},
-        )
-        place = beside(pattern, folder) or pattern
-        if isinstance(spec, DocumentsSpec):
-            sha256 = read_documents(
-                place, bytes_max=spec.bytes_max, encoding=spec.encoding, column=spec.column
-            ).sha256
-        else:
-            sha256 = read_text(place, bytes_max=spec.bytes_max).sha256
+        spec = decode(cast("Any", DataSpec), table | {"kind": kind, "sha256": "0" * 64})
+        sha256 = _hash_of(spec, beside(pattern, folder) or pattern)
     except (SchemaError, DataError):
-        return usual
-    lines = [] if kind or chosen == "text" else ['kind = "documents"']
-    return "to use the current data, write below [data]:\n  " + "\n  ".join(
-        [*lines, f'sha256 = "{sha256}"']
+        return _PRINTS_TABLE
+    lines = [] if "kind" in table or kind == "text" else [f'kind = "{kind}"']
+    return "\n  ".join(
+        ["to use the current data, write below [data]:", *lines, f'sha256 = "{sha256}"']
     )
+
+
+def _hash_of(spec: TextSpec, place: str) -> str:
+    if isinstance(spec, ExamplesSpec):
+        return plain_text_hash(spec, place, Report())
+    if isinstance(spec, DocumentsSpec):
+        options: dict[str, Any] = {"encoding": spec.encoding, "column": spec.column}
+        return read_documents(place, bytes_max=spec.bytes_max, **options).sha256
+    return read_text(place, bytes_max=spec.bytes_max).sha256

@@ -28,6 +28,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host, Signer
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Guard, Incoming, Rates
 from murmura.swarm.calls.endpoints import Endpoint, Endpoints
 
@@ -179,7 +180,7 @@ class Allowlist:
         try:
             answer = await self._caller.call(peer, ALLOWLIST_SERVICE, said, deadline_s=_ASK_S)
             with self._caller.guard.blaming(peer):
-                reply = _introduction_untrusted(answer.message)
+                reply = decode_untrusted(Introduction, answer.message)
                 (self._refused_by.discard if reply.heard else self._refused_by.add)(peer)
                 self._take(reply)
         except CALL_FAILURES as error:
@@ -189,7 +190,7 @@ class Allowlist:
 
     async def _answer(self, incoming: Incoming) -> Answer:
         peer = incoming.peer
-        self._take(_introduction_untrusted(incoming.message))
+        self._take(decode_untrusted(Introduction, incoming.message))
         refused = self.refuses(peer)
         if refused and peer not in self.knocking:
             log.info("admission requested: peer=%s", peer)
@@ -232,10 +233,3 @@ class Allowlist:
         owner = self.owner
         assert owner is not None
         return found if found.is_signed(owner, self._membership.run_id, verify_signature) else None
-
-
-def _introduction_untrusted(message: Any) -> Introduction:
-    try:
-        return decode(Introduction, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a bad introduction: {error.problem}") from error

@@ -12,11 +12,11 @@ in both directions (`swarm.averaging.codecs`).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from murmura.protocols.averaging.messages import Attempt, Digest, MemberIndex
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.schema import Range, SchemaError, decode, encode
+from murmura.protocols.schema import Range
+from murmura.protocols.untrusted import Tagged
 
 ChunkIndex = Annotated[int, Range(0, 1 << 20)]
 
@@ -44,25 +44,7 @@ class MeanCall:
 
 CallMessage: TypeAlias = ChunkCall | MeanCall
 _TAGS: Final[dict[str, type[CallMessage]]] = {"chunk": ChunkCall, "mean": MeanCall}
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
-
-
-def encode_call(message: CallMessage) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
-
-
-def is_call(data: Any) -> bool:
-    """Tell whether this is tagged as a call, rather than as a message for the core."""
-    return isinstance(data, dict) and isinstance(data.get("tag"), str) and data["tag"] in _TAGS
-
-
-def decode_call_untrusted(data: Any) -> CallMessage:
-    """Check and build one call. Raises RemoteProtocolError only."""
-    if not is_call(data) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("an averaging call is a map of tag and body")
-    try:
-        message: CallMessage = decode(_TAGS[data["tag"]], data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} call: {error.problem}") from error
-    return message
+_CODEC: Final = Tagged[CallMessage]("averaging call", _TAGS)
+encode_call = _CODEC.encode
+decode_call_untrusted = _CODEC.decode_untrusted
+is_call = _CODEC.has_tag

@@ -23,13 +23,13 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar, Final, TypeAlias
+from typing import Annotated, ClassVar, Final, TypeAlias
 
 import msgpack
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode_for_peers
+from murmura.protocols.schema import Natural, Range, Size, encode_for_peers
+from murmura.protocols.untrusted import Tagged
 
 MEMBERS_MAX: Final = 65
 ATTEMPT_MAX: Final = 10_000
@@ -198,29 +198,12 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "promise": Promise,
     "leaving": Leaving,
 }
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
+_CODEC: Final = Tagged[Message]("averaging message", _TAGS, encode_for_peers)
+encode_message = _CODEC.encode
+decode_message_untrusted = _CODEC.decode_untrusted
 
 
 def round_id_of(form: Form, meeting: PeerID) -> bytes:
     """Return the ID of the round that a rendezvous peer offers with this Form."""
     packed = msgpack.packb(["murmura averaging round", bytes(meeting), encode_for_peers(form)])
     return hashlib.blake2b(packed, digest_size=32).digest()
-
-
-def encode_message(message: Message) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode_for_peers(message)}
-
-
-def decode_message_untrusted(data: Any) -> Message:
-    """Check and build one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("an averaging message is a map of tag and body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown averaging message")
-    try:
-        message: Message = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message

@@ -15,13 +15,12 @@ Tags are part of the wire form: adding a message adds a tag, an old tag never ch
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Final, Literal, TypeAlias
 
 from murmura.protocols.collective.settings import FRAGMENTS_MAX
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.untrusted import Tagged
 
-T = TypeVar("T")
 FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 Line = Annotated[bytes, Size(16, 16)]
 """A lineage hash. It identifies a fragment's outer state by the rounds that produced it."""
@@ -96,31 +95,6 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "leaving": Leaving,
     "joining": Joining,
 }
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
-
-
-def encode_message(message: Message) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
-
-
-def decode_message_untrusted(data: Any) -> Message:
-    """Check and build one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a collective message must be a map of tag and body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown message of a collective run")
-    try:
-        message: Message = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message
-
-
-def decode_untrusted(shape: type[T], data: Any) -> T:
-    """Decode a message whose type is known, so that it has no tag. Raises RemoteProtocolError."""
-    try:
-        return decode(shape, data)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a {shape.__name__}: {error.problem}") from error
+_CODEC: Final = Tagged[Message]("collective message", _TAGS)
+encode_message = _CODEC.encode
+decode_message_untrusted = _CODEC.decode_untrusted

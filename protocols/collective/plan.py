@@ -16,7 +16,8 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Range, Size, encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.protocols.verification.probation import NAME_BYTES
 
 PLAN_BYTES: Final = 16 * 1024
@@ -117,10 +118,7 @@ def to_bytes(value: Plan | Report) -> bytes:
 
 def from_bytes_untrusted(shape: type[T], raw: bytes) -> T:
     """Raises RemoteProtocolError."""
-    try:
-        return decode(shape, unpack_untrusted(raw))
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a {shape.__name__}: {error}") from error
+    return decode_untrusted(shape, unpack_untrusted(raw))
 
 
 def report_of(note: bytes) -> Report:

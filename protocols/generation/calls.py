@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal, TypeAlias, cast
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.schema import Natural, Range, SchemaError, decode
+from murmura.protocols.schema import Natural, Range
+from murmura.protocols.untrusted import decode_untrusted
 
 GENERATE_SERVICE: Final = "generate"
 CHUNK_TOKENS: Final = 128
@@ -62,10 +62,7 @@ Call: TypeAlias = HoldCall | FeedCall | ReleaseCall
 
 def call_untrusted(data: Any) -> Call:
     """Check and build a call. Raises RemoteProtocolError only."""
-    try:
-        return cast("Call", decode(cast("Any", Call), data))
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a generation call: {error}") from error
+    return cast("Call", decode_untrusted(cast("Any", Call), data, "generation call"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -12,13 +12,13 @@ Tags are part of the wire form: adding a message adds a tag, an old tag never ch
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 import msgpack
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.untrusted import Tagged
 
 Digest = Annotated[bytes, Size(32, 32)]
 PARTS_MAX: Final = 100
@@ -99,29 +99,12 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "offer": ModelOffer,
     "leaving": Leaving,
 }
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
+_CODEC: Final = Tagged[Message]("gossip message", _TAGS)
+encode_message = _CODEC.encode
+decode_message_untrusted = _CODEC.decode_untrusted
 
 
 def signed_bytes(run: RunID, peer: PeerID, offer: ModelOffer) -> bytes:
     """Return what the signature of an offer covers: every field but itself, the run and who offers."""
     fields = [offer.epoch, offer.sequence, offer.layout, offer.trained, offer.averages, offer.root]
     return bytes(msgpack.packb(["murmura gossip model", bytes(run), bytes(peer), *fields]))
-
-
-def encode_message(message: Message) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
-
-
-def decode_message_untrusted(data: Any) -> Message:
-    """Check and build one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a gossip message is a map of tag and body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown gossip message")
-    try:
-        message: Message = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message

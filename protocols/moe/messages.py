@@ -29,7 +29,8 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.moe.uid import SIZE_MAX, UID_CHARACTERS_MAX, ExpertUID
 from murmura.protocols.records import VALUE_BYTES_MAX
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.untrusted import Tagged, decode_untrusted
 
 EXPERT_SERVICE: Final = "expert"
 EXPERTS_SERVICE: Final = "experts"
@@ -226,26 +227,9 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "probe": Probe,
     "alive": Alive,
 }
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
-
-
-def encode_message(message: Message) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
-
-
-def decode_message_untrusted(data: Any) -> Message:
-    """Check and build one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("an expert message must be a map with a tag and a body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown expert message")
-    try:
-        message: Message = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message
+_CODEC: Final = Tagged[Message]("expert message", _TAGS)
+encode_message = _CODEC.encode
+decode_message_untrusted = _CODEC.decode_untrusted
 
 
 def uid_untrusted(text: str) -> ExpertUID:
@@ -306,10 +290,7 @@ class _Statement:
 
 def statement_untrusted(value: bytes) -> tuple[Stated, ...]:
     """Read the value of a directory record. Raises RemoteProtocolError only."""
-    try:
-        statement: _Statement = decode(_Statement, unpack_untrusted(value))
-    except SchemaError as error:
-        raise RemoteProtocolError(f"invalid expert announcement: {error.problem}") from error
+    statement = decode_untrusted(_Statement, unpack_untrusted(value), "expert announcement")
     if any(coordinate >= SIZE_MAX for coordinate, _ in statement.experts):
         raise RemoteProtocolError("invalid expert announcement: no grid is this large")
     named: dict[int, list[PeerID]] = {}

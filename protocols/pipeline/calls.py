@@ -7,15 +7,14 @@ Their shapes follow from the run, so a wrong one is refused before it is used.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.view import Ballot, IdSet, Loss
-from murmura.protocols.schema import Natural, Range, SchemaError, decode
-
-T = TypeVar("T")
+from murmura.protocols.schema import Natural, Range
+from murmura.protocols.untrusted import decode_untrusted
 
 STAGE_SERVICE: Final = "stage"
 PUSH_SERVICE: Final = "stage-push"
@@ -185,13 +184,5 @@ def stage_call_untrusted(data: Any) -> StageCall:
     shape = _STAGE_CALLS.get(operation) if isinstance(operation, str) else None
     if shape is None:
         raise RemoteProtocolError(f"a stage call is one of {', '.join(_STAGE_CALLS)}")
-    call: StageCall = call_untrusted(shape, data)
+    call: StageCall = decode_untrusted(shape, data)
     return call
-
-
-def call_untrusted(shape: type[T], data: Any) -> T:
-    """Validate and decode any other message of this module. Raises RemoteProtocolError only."""
-    try:
-        return decode(shape, data)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a {shape.__name__}: {error.problem}") from error

@@ -29,12 +29,11 @@ from murmura.protocols.pipeline.view import (
 from murmura.protocols.schema import (
     Natural,
     Range,
-    SchemaError,
     Size,
-    decode,
     encode,
     encode_for_peers,
 )
+from murmura.protocols.untrusted import Tagged, decode_untrusted
 
 LEDGER_SERVICE: Final = "ledger"
 SPEED_MIN: Final = 1e-6
@@ -267,6 +266,12 @@ Message: TypeAlias = (
     | Reduced | ReduceStuck | Accept | Accepted | Refused | WorkWanted | Lease | Evaluated | Speed
 )  # fmt: skip
 
+
+def _body_of(message: Message) -> Any:
+    has_added = isinstance(message, JoinWanted | TallyReport | Promise)
+    return encode_for_peers(message) if has_added else encode(message)
+
+
 _TAGS: Final[dict[str, type[Any]]] = {
     "heartbeat": Heartbeat, "tally": TallyReport, "records-wanted": RecordsWanted,
     "records": Records, "join": JoinWanted, "prepare": Prepare, "promise": Promise,
@@ -274,28 +279,9 @@ _TAGS: Final[dict[str, type[Any]]] = {
     "accepted": Accepted, "refused": Refused, "work": WorkWanted, "lease": Lease,
     "evaluated": Evaluated, "speed": Speed,
 }  # fmt: skip
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
-
-
-def encode_message(message: Message) -> dict[str, Any]:
-    """Encode a message as {"tag": ..., "body": {...}}."""
-    has_added = isinstance(message, JoinWanted | TallyReport | Promise)
-    body = encode_for_peers(message) if has_added else encode(message)
-    return {"tag": _TAG_OF[type(message)], "body": body}
-
-
-def decode_message_untrusted(data: Any) -> Message:
-    """Validate and decode one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a ledger message is a map of tag and body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown ledger message")
-    try:
-        message: Message = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message
+_CODEC: Final = Tagged[Message]("ledger message", _TAGS, _body_of)
+encode_message = _CODEC.encode
+decode_message_untrusted = _CODEC.decode_untrusted
 
 
 ANNOUNCEMENT_BYTES_MAX: Final = 32
@@ -309,7 +295,4 @@ def decode_announcement_untrusted(data: bytes) -> Announcement:
     """Validate and decode an announcement. Raises RemoteProtocolError only."""
     if len(data) > ANNOUNCEMENT_BYTES_MAX:
         raise RemoteProtocolError("an announcement is longer than any can be")
-    try:
-        return decode(Announcement, unpack_untrusted(data))
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad announcement: {error.problem}") from error
+    return decode_untrusted(Announcement, unpack_untrusted(data))

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.pipeline.calls import call_untrusted
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import IdSet
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.schema import Natural
+from murmura.protocols.untrusted import decode_untrusted
 
 PROGRESS_SERVICE: Final = "progress"
 RATE_MIN: Final = 16 * 1024
@@ -50,8 +50,8 @@ class ProgressQuery:
 def progress_call_untrusted(data: Any) -> ProgressReport | ProgressQuery:
     """Validate and decode a call to the `progress` service. Raises RemoteProtocolError only."""
     if isinstance(data, dict) and data.get("op") == "query":
-        return call_untrusted(ProgressQuery, data)
-    return call_untrusted(ProgressReport, data)
+        return decode_untrusted(ProgressQuery, data)
+    return decode_untrusted(ProgressReport, data)
 
 
 def work_s_max(run: RunSpec) -> float:

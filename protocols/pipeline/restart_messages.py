@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.view import Ballot, Digest, Index, Record
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.untrusted import Tagged
 
 OFFERS_MAX: Final = 64
 """The limit on one node's offers. It far exceeds the checkpoints kept per part."""
@@ -114,23 +114,6 @@ _TAGS: Final[dict[str, type[Any]]] = {
     "back": Back, "prepare": RestartPrepare, "promise": RestartPromise, "accept": RestartAccept,
     "back to disk": GoBack, "accepted": RestartAccepted, "refused": RestartRefused, "decided": Decided, "running": Running,
 }  # fmt: skip
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
-
-
-def encode_restart(message: RestartCast) -> dict[str, Any]:
-    """Encode a message as {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
-
-
-def decode_restart_untrusted(data: Any) -> RestartCast:
-    """Validate and decode one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a restart message is a map of tag and body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown restart message")
-    try:
-        message: RestartCast = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message
+_CODEC: Final = Tagged[RestartCast]("restart message", _TAGS)
+encode_restart = _CODEC.encode
+decode_restart_untrusted = _CODEC.decode_untrusted

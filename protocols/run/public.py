@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
 from murmura.protocols.contributions.report import Report
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RUN_BYTES_MAX
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode
+from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.untrusted import decode_untrusted
 
 STATUS_SERVICE: Final = "status"
 RUN_SERVICE: Final = "run"
@@ -67,15 +67,9 @@ class RunReply:
 def public_status_untrusted(message: Any) -> PublicStatus:
     """Read a status answer. Raises RemoteProtocolError only."""
     detailed = isinstance(message, dict) and "contributions" in message
-    try:
-        return decode(DetailedStatus if detailed else PublicStatus, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a malformed public status: {error}") from error
+    return decode_untrusted(DetailedStatus if detailed else PublicStatus, message)
 
 
 def run_reply_untrusted(message: Any) -> RunReply:
     """Read a run answer; the bytes inside are still to be checked. Raises RemoteProtocolError only."""
-    try:
-        return decode(RunReply, message)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"a malformed run reply: {error}") from error
+    return decode_untrusted(RunReply, message)

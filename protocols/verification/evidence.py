@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgpack
 
@@ -23,7 +23,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import VerifySignature
-from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.schema import Size
+from murmura.protocols.untrusted import Tagged
 from murmura.protocols.verification.messages import Committed, group_digest
 from murmura.protocols.verification.statements import (
     Digest,
@@ -81,7 +82,7 @@ class Judgement:
 
 Evidence: TypeAlias = Contradiction | Judgement
 _TAGS: Final[dict[str, type[Evidence]]] = {"contradiction": Contradiction, "judgement": Judgement}
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
+_CODEC: Final = Tagged[Evidence]("evidence", _TAGS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,23 +112,14 @@ class Proven:
 
 
 def encode_evidence(evidence: Evidence) -> bytes:
-    plain = {"tag": _TAG_OF[type(evidence)], "body": encode(evidence)}
-    return bytes(msgpack.packb(plain))
+    return bytes(msgpack.packb(_CODEC.encode(evidence)))
 
 
 def examine_untrusted(raw: bytes, run: RunID, verify: VerifySignature) -> Proven:
     """Say who has lied, by this evidence. Raises RemoteProtocolError when it proves nothing."""
     if len(raw) > EVIDENCE_BYTES_MAX:
         raise RemoteProtocolError(f"evidence of {len(raw)} bytes")
-    data: Any = unpack_untrusted(raw)
-    tag = data.get("tag") if isinstance(data, dict) else None
-    shape = _TAGS.get(tag) if isinstance(tag, str) else None
-    if shape is None or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("unknown evidence")
-    try:
-        evidence: Evidence = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad evidence: {error.problem}") from error
+    evidence = _CODEC.decode_untrusted(unpack_untrusted(raw))
     proof = hashlib.blake2b(raw, digest_size=32).digest()
     if isinstance(evidence, Contradiction):
         _check_contradiction(evidence, run, verify)

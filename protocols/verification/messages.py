@@ -16,15 +16,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgpack
 
 from murmura.protocols.averaging.calls import ChunkIndex
 from murmura.protocols.averaging.messages import MEMBERS_MAX, Attempt, MemberIndex
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Natural, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Size, encode
+from murmura.protocols.untrusted import Tagged
 from murmura.protocols.verification.statements import Digest, Signature, SignedStatement, digest
 
 
@@ -136,23 +136,6 @@ _TAGS: Final[dict[str, type[Message]]] = {
     "accusation": Accusation,
     "verdict": Verdict,
 }
-_TAG_OF: Final = {shape: tag for tag, shape in _TAGS.items()}
-
-
-def encode_message(message: Message) -> dict[str, Any]:
-    """Return the plain form: {"tag": ..., "body": {...}}."""
-    return {"tag": _TAG_OF[type(message)], "body": encode(message)}
-
-
-def decode_message_untrusted(data: Any) -> Message:
-    """Check and build one message. Raises RemoteProtocolError only."""
-    if not isinstance(data, dict) or data.keys() != {"tag", "body"}:
-        raise RemoteProtocolError("a message of a verified round is a map of tag and body")
-    shape = _TAGS.get(data["tag"]) if isinstance(data["tag"], str) else None
-    if shape is None:
-        raise RemoteProtocolError("unknown message of a verified round")
-    try:
-        message: Message = decode(shape, data["body"])
-    except SchemaError as error:
-        raise RemoteProtocolError(f"bad {data['tag']} message: {error.problem}") from error
-    return message
+_CODEC: Final = Tagged[Message]("verification message", _TAGS)
+encode_message = _CODEC.encode
+decode_message_untrusted = _CODEC.decode_untrusted

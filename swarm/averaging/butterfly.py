@@ -6,7 +6,6 @@ order and elementwise, and `squared_norm` uses a fixed grouping.
 
 from __future__ import annotations
 
-import hashlib
 import math
 from collections.abc import Sequence
 from typing import Final
@@ -16,7 +15,6 @@ from torch import Tensor
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.swarm.hosting.progress import advance
-from murmura.swarm.tensors.wire import bytes_of
 
 _ROW: Final = 1024
 """Elements that one thread sums at once. Fixed, because another grouping rounds differently."""
@@ -59,11 +57,6 @@ def squared_norm(part: Tensor) -> float:
         sums += padded.square_().view(rows, _ROW).sum(dim=1).tolist()
         advance()
     return math.fsum(sums)
-
-
-def part_hash(part: Tensor) -> bytes:
-    """Return the SHA-256 of a shard's bytes."""
-    return hashlib.sha256(bytes_of(part)).digest()
 
 
 def clip_scale(squared_norms: Sequence[float], *, clip_norm: float) -> float:

@@ -23,11 +23,12 @@ from murmura.protocols.collective.lineage import (
     StanceTaken,
     prevailing,
 )
-from murmura.protocols.collective.messages import PeerStatus, Stance, decode_untrusted
+from murmura.protocols.collective.messages import PeerStatus, Stance
 from murmura.protocols.collective.progress import ASKED_MAX
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.collective.holder import Holder
 from murmura.swarm.hosting.progress import advance

@@ -38,6 +38,7 @@ from murmura.swarm.collective.one_byte_holder import OneByteHolder
 from murmura.swarm.collective.own_data import OwnDataPeer
 from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
 from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
+from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.learner import Learner, TrainedBatch
 from murmura.swarm.learner.task import Batches, Task
@@ -461,7 +462,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
         step, parameters = await peer.on_model(holder.best)
         tensors = SpooledTensors(holder.learner.hosted.layout.views(parameters))
-        return await self._write(path, lambda: tensors, options, step=step)
+        return await self._write(path, StoredModel(step, tensors), options)
 
 
 def new_holder(

@@ -16,12 +16,13 @@ from typing import Final, TypeAlias
 from torch import Tensor
 
 from murmura.protocols.collective.events import FetchState
-from murmura.protocols.collective.messages import HISTORY_MAX, decode_untrusted
+from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.replay import PastRound, RoundWanted
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging import codecs
 from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS
 from murmura.swarm.averaging.encoded import EncodedVector

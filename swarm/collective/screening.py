@@ -22,7 +22,6 @@ from torch import Tensor
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.events import BeginRound, Contest, FetchState
-from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.scores import (
     OTHER_DATA,
     SAME_DATA,
@@ -37,6 +36,7 @@ from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ScriptDataSpec, TextSpec
 from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.inputs import size_of
 from murmura.swarm.averaging.sketch import Sketcher

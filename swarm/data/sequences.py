@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -31,3 +32,35 @@ class Sampler(Protocol):
 
     def training_batch(self, step: int, index: int) -> TokenBatch: ...
     def held_out_batch(self, index: int) -> TokenBatch: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Batching:
+    seed: int
+    """Of the training order. Validation batches do not depend on it."""
+    context: int
+    sequences: int
+    """Per microbatch."""
+    microbatches: int
+    """Per optimizer step."""
+    evaluation_samples: int
+
+    def step_positions(self, step: int) -> range:
+        size = self.sequences * self.microbatches
+        return range(step * size, (step + 1) * size)
+
+    def microbatch(self, index: int) -> slice:
+        return slice(index * self.sequences, (index + 1) * self.sequences)
+
+
+class RunText(Protocol):
+    """A run's text, whatever its data kind."""
+
+    @property
+    def tokens(self) -> bytes | memoryview: ...
+
+    def sampler(self, batching: Batching) -> Sampler:
+        """Raises DataError."""
+
+    def validation_start(self) -> tuple[Sequence[int], bool]:
+        """Return the first validation tokens, and whether they are a conversation."""

@@ -7,7 +7,7 @@ metadata, so that it can be used without the run: `load_model` needs nothing els
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -41,24 +41,6 @@ def describe(run: RunSpec, step: int) -> dict[str, Any]:
         "run_id": str(run.run_id),
         "step": min(step, run.training.steps),  # retries of the final round count past the end
     }
-
-
-def export_model(
-    path: Path, run: RunSpec, *, step: int, stages: Iterable[Mapping[str, Tensor]]
-) -> int:
-    """Write all stages' parameters to one file, atomically, and return its size in bytes.
-
-    Args:
-      step: optimizer steps applied.
-      stages: `HostedStage.parameters()` of each stage, in any order.
-    Raises:
-      ExportError: a parameter is missing, unknown or has another shape.
-    """
-    parameters: dict[str, Tensor] = {}
-    for stage in stages:
-        parameters |= stage
-    check_stages(run, parameters)
-    return write_tensors(path, parameters, describe(run, step))
 
 
 def check_stages(run: RunSpec, parameters: Mapping[str, Tensor]) -> None:

@@ -1,21 +1,38 @@
-"""Exports a trained model as one file, or as a directory if its kind needs one."""
+"""The one path by which every mode, running or stopped, writes an export."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from torch import Tensor
 
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.single_file import describe, write_tensors
+from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.huggingface.folder import is_gguf
-from murmura.swarm.mode_info import EXPORT_DTYPES, Merge
+from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
-__all__ = ["describe", "save_model"]
+__all__ = ["describe", "save_model", "write_export"]
+
+_OPTIONAL_FACTS: Final = (
+    *("validation_loss", "models"),
+    *("moe", "trunks", "expert_steps_min", "expert_steps_max"),
+)
+"""Keys of `StoredModel.about`. They are None where they do not apply."""
+
+
+def write_export(
+    path: Path, run: RunSpec, model: StoredModel, options: ExportOptions
+) -> dict[str, Any]:
+    """Write a model, and return the facts that `murmura export` prints. Raises DataError, OSError."""
+    about = describe(run, model.step) | dict(model.about)
+    size = save_model(path, run, model.parameters, about, merge=options.merge, dtype=options.dtype)
+    absent = {key: None for key in _OPTIONAL_FACTS if key not in about}
+    return {"path": str(path), **about, **absent, "bytes": size}
 
 
 def save_model(

@@ -9,7 +9,8 @@ from pathlib import Path
 import trio
 
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import StateCall, StateReply, state_call_untrusted
+from murmura.protocols.state_calls import StateCall, StateReply
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.files.manifests import manifest_of
 from murmura.swarm.state.chunks import as_bytes_tensor
@@ -46,7 +47,7 @@ class GivenFiles:
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call."""
-        call = state_call_untrusted(StateCall, incoming.message)
+        call = decode_untrusted(StateCall, incoming.message)
         given = self._files.get(call.part)
         if given is None:
             raise Refusal("not-here", "this node does not serve that file")

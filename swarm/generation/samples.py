@@ -20,8 +20,8 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.swarm.answers.asking import ask_in_turn
 from murmura.swarm.answers.sampled import deadline_after, sampled_answers
-from murmura.swarm.data.corpus.opening import RunText
 from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.sequences import RunText
 from murmura.swarm.generation.client import GenerationClient
 from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.codec import TokenCodec

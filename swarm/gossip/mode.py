@@ -15,6 +15,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
@@ -213,12 +214,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             for who, _ in peer.core.neighbourhood.in_order():
                 vectors.append(await peer.fetch_newest(who))
         found = [vector for vector in vectors if vector is not None]
-
-        def mean() -> Mapping[str, Tensor]:
-            return models.tensors_of(
-                found[0] if len(found) == 1 else torch.stack(found).mean(dim=0)
-            )
-
-        return await self._write(
-            path, mean, options, step=models.learner.trained, models=len(found)
-        )
+        mean = found[0]
+        if len(found) > 1:
+            mean = await trio.to_thread.run_sync(lambda: torch.stack(found).mean(dim=0))
+        model = StoredModel(models.learner.trained, models.tensors_of(mean), {"models": len(found)})
+        return await self._write(path, model, options)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import gc
 import logging
 import os
-from contextlib import AbstractContextManager, nullcontext, suppress
-from pathlib import Path
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
 import torch
 from torch import Tensor, nn
 
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.meminfo import meminfo_bytes
 
 log = logging.getLogger(__name__)
 
@@ -104,18 +104,11 @@ def describe_device(device: str) -> str:
 def free_bytes(device: str | torch.device) -> int:
     """Return what can still be allocated: on a GPU including torch's unused cache, else the host's available memory."""
     if torch.device(device).type != ACCELERATOR:
-        return _host_free_bytes()
+        unused = os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        return meminfo_bytes("MemAvailable") or unused
     backend = _backend()
     cached = backend.memory_reserved(device) - backend.memory_allocated(device)
     return int(backend.mem_get_info(device)[0] + cached)
-
-
-def _host_free_bytes() -> int:
-    with suppress(OSError):
-        for line in Path("/proc/meminfo").read_text("ascii").splitlines():
-            if line.startswith("MemAvailable:"):
-                return int(line.split()[1]) << 10
-    return os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
 def release_cache(device: str | torch.device) -> None:

@@ -98,16 +98,6 @@ def build_cut(
     return cut_network(build_whole(folder, seed=seed, tied=False, files=files).network, cut).train()
 
 
-def output_of(config: PreTrainedConfig) -> tuple[str, str]:
-    """Return what the output's matrix is called, and the embedding's, which takes its place in files of tied models."""
-    with torch.device("meta"):
-        network = cast("Any", bare(config))
-    names = {id(parameter): name for name, parameter in network.named_parameters()}
-    ends = network.get_output_embeddings(), network.get_input_embeddings()
-    output, embedding = (names[id(end.weight)] for end in ends)
-    return output, embedding
-
-
 @functools.lru_cache(maxsize=8)
 @offline()
 def check_cut(folder: Path) -> None:

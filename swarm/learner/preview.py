@@ -11,22 +11,18 @@ from typing import TYPE_CHECKING, Final, cast
 from torch import nn
 
 from murmura.protocols.run import (
-    ChatsSpec,
-    DataSpec,
-    ExamplesSpec,
     HuggingFaceSpec,
-    OwnDataSpec,
     RunSpec,
-    TextSpec,
     TurnsSpec,
 )
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.data.chat.render import render_prompt
-from murmura.swarm.data.corpus.opening import RunText
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.data.legacy.chats import question_in
+from murmura.swarm.data.sequences import RunText
+from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.inference.text_model import TextModel
 from murmura.swarm.learner.sample import Sample, beginning, write_sample
 
@@ -35,8 +31,6 @@ if TYPE_CHECKING:
 
     from murmura.swarm.huggingface.network import CausalLm
 
-_QUESTION_WITHIN: Final = 1 << 14
-"""Tokens."""
 _PROMPT_TOKENS: Final = 80
 """Some words, even if a token is a byte."""
 
@@ -65,16 +59,13 @@ def taught_part(text: RunText) -> Corpus | None:
 
 def chat_format_of(run: RunSpec, text: RunText) -> ChatFormat | TurnsSpec | None:
     """Return the format of the sample's prompt; None for plain text."""
-    data = run.data
-    if isinstance(data, ChatsSpec):
-        return data.turns
-    _, is_chat = _validation_tokens(text, data)
-    return data.chat if is_chat and isinstance(data, ExamplesSpec | OwnDataSpec) else None
+    _, is_chat = text.validation_start()
+    return format_of(run.data) if is_chat else None
 
 
 def prompt_of(run: RunSpec, text: RunText, tokenizer: Tokenizer | None = None) -> str:
     """Return a question, or some words to continue. Without a tokenizer, tokens are bytes."""
-    tokens, _ = _validation_tokens(text, run.data)
+    tokens, _ = text.validation_start()
     start = tokens[:_PROMPT_TOKENS]
     if tokenizer is None:
         return beginning(bytes(start).decode("utf-8", "ignore").replace("\0", "\n"))
@@ -82,19 +73,6 @@ def prompt_of(run: RunSpec, text: RunText, tokenizer: Tokenizer | None = None) -
         return beginning(tokenizer.decode([token for token in start if token >= 0]))
     prompt = tokenizer.decode(_first_prompt(tokens), skip_special_tokens=False)
     return question_in(prompt, chat) if isinstance(chat, TurnsSpec) else last_question(prompt, chat)
-
-
-def _validation_tokens(text: RunText, data: DataSpec) -> tuple[Sequence[int], bool]:
-    """Return the start of the validation data, and whether it is a conversation."""
-    if isinstance(text, Corpus):
-        first = (text.validation if len(text.validation) else text.training)[0]
-        return text.read(first), not first["is_text"]
-    assert isinstance(data, TextSpec)
-    start = len(text) - int(len(text) * data.held_out)
-    tokens = text[start : start + _QUESTION_WITHIN]
-    if isinstance(data, ChatsSpec):  # the stream may start in the middle of a question
-        return list(itertools.dropwhile(lambda token: token < 0, tokens)), True
-    return tokens, False
 
 
 def _first_prompt(tokens: Sequence[int]) -> list[int]:

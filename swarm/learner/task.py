@@ -35,15 +35,15 @@ from murmura.protocols.run import (
 from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.data.chat.render import UnsupportedError
-from murmura.swarm.data.corpus.opening import RunText, open_sampler, open_text
-from murmura.swarm.data.corpus.samplers import Batching, ExampleSampler, WindowSampler
+from murmura.swarm.data.corpus.opening import open_text
+from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
-from murmura.swarm.data.sequences import Sampler, TokenBatch
+from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
 from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
@@ -294,7 +294,7 @@ class TextTask:
             microbatches=1,
             evaluation_samples=self._run.training.evaluation_samples,
         )
-        return open_sampler(self.text, self._run.data, batching)
+        return self.text.sampler(batching)
 
     @property
     def at_once(self) -> int | None:

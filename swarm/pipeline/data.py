@@ -7,11 +7,10 @@ from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
-from murmura.swarm.data.corpus.opening import RunText, open_sampler, open_text
-from murmura.swarm.data.corpus.samplers import Batching
+from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
-from murmura.swarm.data.sequences import Sampler
+from murmura.swarm.data.sequences import Batching, RunText, Sampler
 from murmura.swarm.huggingface.config import open_config
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
@@ -65,6 +64,6 @@ def microbatches_over(text: RunText, run: RunSpec, path: str = "") -> Sampler:
         evaluation_samples=run.training.evaluation_samples,
     )
     try:
-        return open_sampler(text, pipeline.data, batching)
+        return text.sampler(batching)
     except DataError as error:
         raise DataError(f"the text at {path or pipeline.data.pattern}: {error}") from error

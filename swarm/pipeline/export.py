@@ -15,9 +15,9 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.export.single_file import check_stages
 from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.export.writing import describe, save_model
+from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.mode_info import Merge
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.pipeline.best import wire_name
 from murmura.swarm.pipeline.gathering import Gathering
 from murmura.swarm.pipeline.parts import parameter_specs, part_name
@@ -30,37 +30,27 @@ from murmura.swarm.state.transfer import Fetch, FetchError
 
 
 async def export_run(
-    peer: PipelinePeer, resources: Resources, path: Path, *, merge: Merge = False, dtype: str = ""
+    peer: PipelinePeer, resources: Resources, path: Path, options: ExportOptions = AS_TRAINED
 ) -> dict[str, Any]:
-    """Gather the model and write it. Raises FetchError, and OSError and DataError from writing.
-
-    Args:
-      merge: Write the whole model even if only adapters are trained.
-    """
+    """Gather the model and write it. Raises FetchError, and OSError and DataError from writing."""
     model = await Gathering(peer, resources, _spool_folder(path)).run()
-    return await _write(path, peer.run_spec, model, merge=merge, dtype=dtype)
+    return await _write(path, peer.run_spec, model, options)
 
 
 async def export_best(
-    peer: PipelinePeer,
-    resources: Resources,
-    store: BestStore,
-    path: Path,
-    *,
-    merge: Merge,
-    dtype: str,
+    peer: PipelinePeer, resources: Resources, store: BestStore, path: Path, options: ExportOptions
 ) -> dict[str, Any]:
     """Write the model with the lowest validation loss. Raises what `export_run` raises."""
     if (best := store.history.best) is None:
         raise FetchError("no model has been evaluated yet")
     pipeline, about = pipeline_of(peer.run_spec), {"validation_loss": best.loss}
     if best.step == pipeline.steps:
-        return await export_run(peer, resources, path, merge=merge, dtype=dtype) | about
+        return await export_run(peer, resources, path, options) | about
     parameters: dict[str, Tensor] = {}
     for stage in range(pipeline.stages):
         parameters |= await _best_stage(peer, resources, store, stage, best, _spool_folder(path))
     model = StoredModel(best.step, SpooledTensors(parameters), about)
-    return await _write(path, peer.run_spec, model, merge=merge, dtype=dtype)
+    return await _write(path, peer.run_spec, model, options)
 
 
 async def _best_stage(
@@ -100,14 +90,12 @@ def _spool_folder(path: Path) -> Path:
 
 
 async def _write(
-    path: Path, run: RunSpec, model: StoredModel, *, merge: Merge, dtype: str
+    path: Path, run: RunSpec, model: StoredModel, options: ExportOptions
 ) -> dict[str, Any]:
     """Write on a separate thread: it can take minutes, and training needs the node's own."""
 
-    def write() -> int:
+    def write() -> dict[str, Any]:
         check_stages(run, model.parameters)
-        about = describe(run, model.step) | dict(model.about)
-        return save_model(path, run, model.parameters, about, merge=merge, dtype=dtype)
+        return write_export(path, run, model, options)
 
-    size_bytes = await trio.to_thread.run_sync(write, abandon_on_cancel=True)
-    return {"path": str(path), "step": model.step, **model.about, "bytes": size_bytes}
+    return await trio.to_thread.run_sync(write, abandon_on_cancel=True)

@@ -32,7 +32,7 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.data.corpus.opening import open_text, token_count  # loads numpy
+    from murmura.swarm.data.corpus.opening import open_text  # loads numpy
     from murmura.swarm.pipeline.data import microbatches_over
 
     text = open_text(run, path=path)
@@ -44,7 +44,7 @@ def check_data(run: RunSpec, path: str) -> str:
 
         check_cut(Path(run.model.folder))
         unit = "tokens"
-    return f"{token_count(text)} {unit}, hash {sha256[:8]} matches the run"
+    return f"{len(text.tokens)} {unit}, hash {sha256[:8]} matches the run"
 
 
 def last_members(folder: Path) -> frozenset[PeerID]:

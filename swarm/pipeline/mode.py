@@ -31,7 +31,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.generation.client import GenerationClient
 from murmura.swarm.generation.samples import Samples, score_answers
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext, StageMissingError
-from murmura.swarm.mode_info import merge_of
+from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.pipeline.best import retain_stage, served_part, validation_of
 from murmura.swarm.pipeline.data import microbatches_over
 from murmura.swarm.pipeline.export import export_best, export_run
@@ -351,12 +351,12 @@ class PipelineMode:
         peer, resources = self._peer, self._resources
         if peer is None or resources is None:
             raise ExportRefusedError("this node has not started training yet")
-        merge, dtype = merge_of(options), str(options.get("dtype", ""))
+        form = ExportOptions.of(options)
         try:
             if options.get("best"):
                 store = self._context.checkpoints.best
-                return await export_best(peer, resources, store, path, merge=merge, dtype=dtype)
-            return await export_run(peer, resources, path, merge=merge, dtype=dtype)
+                return await export_best(peer, resources, store, path, form)
+            return await export_run(peer, resources, path, form)
         except FetchError as error:
             raise StageMissingError(f"nothing was written to {path}: {error}") from error
 

@@ -83,7 +83,8 @@ from murmura.protocols.pipeline.trainer_events import (
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
-from murmura.protocols.state_calls import StateCall, state_call_untrusted
+from murmura.protocols.state_calls import StateCall
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
     Answer,
     Caller,
@@ -436,7 +437,7 @@ class PipelinePeer:
         """Answer one call of the `state` service: for the hosted stage, an export, the best model or the initial checkpoint."""
         if self.initial is not None and self.initial.is_asked(incoming.message):
             return await self.initial.snapshots.answer(incoming)
-        part = state_call_untrusted(StateCall, incoming.message).part
+        part = decode_untrusted(StateCall, incoming.message).part
         if part.startswith(PINNED_PREFIX):
             return await self.state.pinned.answer(incoming)
         if part.startswith(BEST_PREFIX):

@@ -14,7 +14,8 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import StateCall, state_call_untrusted
+from murmura.protocols.state_calls import StateCall
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Incoming, Refusal
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.hosted_stage import HostedStage
@@ -87,7 +88,7 @@ class PinnedParameters:
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer a call of the `state` service."""
-        call = state_call_untrusted(StateCall, incoming.message)
+        call = decode_untrusted(StateCall, incoming.message)
         if call.version is not None and call.chunk is None:
             self.request(incoming.peer, call.part, call.version)
         return await self._snapshots.answer(incoming)

@@ -26,11 +26,12 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.calls import ChunkCall, PartCall, call_untrusted
+from murmura.protocols.pipeline.calls import ChunkCall, PartCall
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.view import Ballot
 from murmura.protocols.schema import encode
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.butterfly import part_slices, reduce_part, squared_norm
 from murmura.swarm.calls import (
     CALL_FAILURES,
@@ -282,11 +283,11 @@ class Reduction:
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call of the `reduce` service, once its data is there."""
-        return await self._answer(incoming, call_untrusted(PartCall, incoming.message))
+        return await self._answer(incoming, decode_untrusted(PartCall, incoming.message))
 
     async def answer_chunk(self, incoming: Incoming) -> Answer:
         """Answer one call of the `reduce-chunk` service, once its data is there."""
-        return await self._answer(incoming, call_untrusted(ChunkCall, incoming.message))
+        return await self._answer(incoming, decode_untrusted(ChunkCall, incoming.message))
 
     async def _answer(self, incoming: Incoming, call: PartCall) -> Answer:
         if not self._is_member(incoming.peer):

@@ -29,7 +29,6 @@ from murmura.protocols.pipeline.calls import (
     SettleReply,
     WorkCall,
     WorkReply,
-    call_untrusted,
 )
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.progress import ProgressQuery, transfer_s, work_s_max
@@ -51,6 +50,7 @@ from murmura.protocols.pipeline.view import pack_ids, unpack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode_for_peers
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
     Answer,
     Caller,
@@ -274,7 +274,7 @@ class TrainerShell:
             ask.peer, message, tuple(sent), ask.deadline_s, patient=ask.patient
         )
         with self._caller.guard.blaming(ask.peer):
-            reply = call_untrusted(WorkReply, answer.message)
+            reply = decode_untrusted(WorkReply, answer.message)
             left = leaves and not answer.tensors
             self._check_untrusted(call, reply, answer.tensors, left=left)
         if ask.call in self._scopes:
@@ -300,7 +300,7 @@ class TrainerShell:
         """Make a call that belongs to no lease. Raises Refusal and CALL_FAILURES."""
         answer = await self._work(peer, call, sent, self.run.deadlines.ceiling_s)
         with self._caller.guard.blaming(peer):
-            reply = call_untrusted(WorkReply, answer.message)
+            reply = decode_untrusted(WorkReply, answer.message)
             self._check_untrusted(call, reply, answer.tensors, left=False)
         return reply, tuple(answer.tensors)
 
@@ -399,14 +399,14 @@ class TrainerShell:
         )
         answer = await self._call(ask.peer, call, (), _QUESTION_S)
         with self._caller.guard.blaming(ask.peer):
-            reply = call_untrusted(SettleReply, answer.message)
+            reply = decode_untrusted(SettleReply, answer.message)
         return SettleAnswered(trio.current_time(), ask.call, Settled(reply.settled), reply.index)
 
     async def _ask_claim(self, ask: AskClaim) -> ClaimAnswered:
         call = ClaimCall(step=ask.step, ids=pack_ids(ask.ids), grant=ask.grant)
         answer = await self._call(ask.peer, call, (), _QUESTION_S)
         with self._caller.guard.blaming(ask.peer):
-            reply = call_untrusted(ClaimReply, answer.message)
+            reply = decode_untrusted(ClaimReply, answer.message)
         return ClaimAnswered(
             trio.current_time(),
             ask.call,

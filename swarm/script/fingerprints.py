@@ -20,7 +20,7 @@ from murmura.protocols.fingerprint import (
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import state_call_untrusted
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, Incoming
 from murmura.swarm.calls.endpoints import SHORT, Endpoint
 
@@ -110,8 +110,8 @@ class FingerprintExchange:
             peer, FINGERPRINT_SERVICE, encode(PageRequest(index)), deadline_s=_PAGE_TIMEOUT_S
         )
         with self._caller.guard.blaming(peer):
-            return state_call_untrusted(Page, answer.message)
+            return decode_untrusted(Page, answer.message)
 
     async def _answer(self, incoming: Incoming) -> Answer:
-        start = state_call_untrusted(PageRequest, incoming.message).index * PAGE_ENTRIES
+        start = decode_untrusted(PageRequest, incoming.message).index * PAGE_ENTRIES
         return Answer(encode(Page(self._digest, dict(self._entries[start : start + PAGE_ENTRIES]))))

@@ -19,7 +19,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import (
     CALL_FAILURES,
     Answer,
@@ -135,7 +136,7 @@ class ChunkFetch:
         if isinstance(answer, Exception):
             raise answer
         with self._caller.guard.blaming(donor):
-            reply = state_call_untrusted(StateReply, answer.message)
+            reply = decode_untrusted(StateReply, answer.message)
             raw = _one_tensor_untrusted(answer)
             return await self._codec.run_own(manifest_untrusted, raw, reply.root)
 
@@ -187,7 +188,7 @@ class ChunkFetch:
                 request.donor, self._service, encode(call), deadline_s=_CHUNK_S
             )
             with self._caller.guard.blaming(request.donor):
-                reply = state_call_untrusted(StateReply, answer.message)
+                reply = decode_untrusted(StateReply, answer.message)
                 data = _one_tensor_untrusted(answer)
         except CallError as error:
             if error.code == "busy":

@@ -29,9 +29,11 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
             temporary.unlink(missing_ok=True)
 
 
-def publish(temporary: Path, path: Path) -> None:
+def publish(temporary: Path, path: Path, *, mode: int | None = None) -> None:
     """Give a complete file its name, once all of it is on disk. Raises OSError."""
     with temporary.open("rb+") as file:
+        if mode is not None:
+            os.fchmod(file.fileno(), mode)
         os.fsync(file.fileno())
     temporary.replace(path)
     _sync_folder(path.parent)

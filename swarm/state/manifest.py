@@ -16,8 +16,9 @@ import msgpack
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import DTYPE_BYTES, TensorSpec, unpack_untrusted
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
+from murmura.protocols.schema import Natural, Range, SchemaError, Size, encode
 from murmura.protocols.state_calls import PartName
+from murmura.protocols.untrusted import decode_untrusted
 
 CHUNK_BYTES: Final = 1024 * 1024
 """One chunk takes a second at 8 Mbit/s: small enough to change donors without losing much."""
@@ -89,10 +90,7 @@ def manifest_untrusted(raw: bytes | memoryview, root: bytes) -> Manifest:
         raise RemoteProtocolError(
             "these bytes are not the manifest that was asked for: their hash differs"
         )
-    try:
-        manifest = decode(Manifest, unpack_untrusted(raw))
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a manifest: {error}") from error
+    manifest = decode_untrusted(Manifest, unpack_untrusted(raw))
     if manifest.chunk_bytes < SMALL_CHUNK_BYTES and len(manifest.chunks) > SMALL_CHUNKS_MAX:
         raise RemoteProtocolError(f"not a manifest: chunks of {manifest.chunk_bytes} bytes")
     return manifest

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode
+from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.state_calls import PartName
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.state.checkpoint import HexDigest
 from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
@@ -39,7 +39,4 @@ class StartReply:
 
 def start_reply_untrusted(data: Any) -> StartReply:
     """Check and build a reply. Raises RemoteProtocolError only."""
-    try:
-        return decode(StartReply, data)
-    except SchemaError as error:
-        raise RemoteProtocolError(f"not a StartReply: {error.problem}") from error
+    return decode_untrusted(StartReply, data)

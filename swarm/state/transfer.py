@@ -16,7 +16,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import StateCall, StateReply, state_call_untrusted
+from murmura.protocols.state_calls import StateCall, StateReply
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
@@ -118,7 +119,7 @@ class Snapshots:
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Answer one call of the `state` service."""
-        call = state_call_untrusted(StateCall, incoming.message)
+        call = decode_untrusted(StateCall, incoming.message)
         incoming.timeout.deadline = math.inf  # only local work, which grows with the model
         snapshot = await self._wanted(call)
         reply = StateReply(version=snapshot.manifest.version, root=snapshot.manifest.root)

@@ -6,7 +6,6 @@ names, find members, train until the run is over, and leave. A mode adds what it
 
 from __future__ import annotations
 
-import functools
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
@@ -28,7 +27,8 @@ from murmura.protocols.validation import Validation
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.writing import describe, save_model
+from murmura.swarm.export.stored_model import StoredModel
+from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.spool import SpooledTensors
@@ -45,7 +45,7 @@ from murmura.swarm.learner.task import (
     task_without_data,
 )
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
-from murmura.swarm.mode_info import merge_of
+from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.presence import Presence
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
@@ -462,25 +462,15 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         store = self._context.checkpoints.best
         if (best := store.history.best) is None:
             raise ExportRefusedError("no model has been evaluated yet")
-        load = functools.partial(store.load, BestPart(WHOLE_MODEL, best))
-        return await self._write(path, load, options, step=best.step, validation_loss=best.loss)
+        parameters = await trio.to_thread.run_sync(store.load, BestPart(WHOLE_MODEL, best))
+        model = StoredModel(best.step, parameters, {"validation_loss": best.loss})
+        return await self._write(path, model, options)
 
     async def _write(
-        self,
-        path: Path,
-        tensors: Callable[[], Mapping[str, Tensor]],
-        options: Mapping[str, Any],
-        *,
-        step: int,
-        **about: Any,
+        self, path: Path, model: StoredModel, options: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Write a model for `murmura export`; `tensors` is called in a thread."""
-        about = describe(self._run, step) | about
-        merge, dtype = merge_of(options), str(options.get("dtype", ""))
-        size_bytes = await trio.to_thread.run_sync(
-            lambda: save_model(path, self._run, tensors(), about, merge=merge, dtype=dtype)
-        )
-        return {"path": str(path), **about, "bytes": size_bytes}
+        form = ExportOptions.of(options)
+        return await trio.to_thread.run_sync(write_export, path, self._run, model, form)
 
 
 def announce_alone(presence: Presence) -> None:

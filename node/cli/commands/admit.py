@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.protocols.shown import shown
 
 
@@ -20,9 +20,7 @@ def command(
     peer: str,
     remove: bool,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """Add PEER to the run's allowlist.
 
@@ -34,7 +32,7 @@ def command(
     """
     if remove and not peer:
         raise click.UsageError("--remove needs a PEER")
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("admit", peer=peer, remove=remove) if peer else client.call("guests")
     if as_json:
         print_json(answer)

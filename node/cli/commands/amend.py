@@ -15,12 +15,12 @@ from murmura.node.amendments.store import Store
 from murmura.node.amendments.weights import Daemon, Rewind
 from murmura.node.cli.commands.new import data_on_disk
 from murmura.node.cli.options import (
+    ChosenNode,
     FiniteRange,
     LargeCount,
     PeerIdType,
     json_option,
     node_options,
-    paths_of,
     print_json,
 )
 from murmura.node.control.client import open_control
@@ -119,9 +119,7 @@ def command(
     *,
     key: Path | None,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
     **options: Any,
 ) -> None:
     """Change this node's run, whether it is running or finished. Without options, list the changes.
@@ -129,14 +127,16 @@ def command(
     Only the run's owner can amend it. The invite, the weights and the members stay: each node
     applies the change by itself, or when it is next online. See `murmura help amending`.
     """
-    paths = paths_of(state_dir, runtime_dir, config_file)
+    paths = node.paths()
     store = _store_of(paths)
     chain = store.newest()
     if given := {name: value for name, value in options.items() if value not in (None, ())}:
         if os.geteuid() != store.folder.stat().st_uid:
             raise PermissionRefusedError(f"run this command as the user who owns {paths.state_dir}")
         signer = find_key(
-            chain.owner, (paths.state_dir, paths_of(None, None, config_file).state_dir), key
+            chain.owner,
+            (paths.state_dir, ChosenNode(config_file=node.config_file).paths().state_dir),
+            key,
         )
         with ExitStack() as stack:
             if (daemon := _daemon_of(paths)) is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from murmura.node.cli.commands.pause import seconds_of
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 
 
 @click.command()
@@ -22,9 +22,7 @@ def command(
     span: str | None,
     reason: str,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """Ban PEER: disconnect it and ignore its messages.
 
@@ -38,7 +36,7 @@ def command(
         params = {} if span is None else {"for_s": seconds_of(span)}
     except ValueError as error:
         raise click.UsageError(f"--for: {error}") from error
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("ban", peer=peer, reason=reason, **params)
     if as_json:
         print_json(answer)

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import click
 
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.protocols.shown import shown
 
 
 @click.command()
 @json_option
 @node_options
-def command(
-    *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> None:
+def command(*, as_json: bool, node: ChosenNode) -> None:
     """List banned peers, with the reason and expiry of each ban.
 
     This node neither contacts nor answers a banned peer.
     """
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("bans")
     if as_json:
         print_json(answer)

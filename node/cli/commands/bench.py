@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from pathlib import Path
 
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.errors import ConfigError
 from murmura.node.host.limits import processor
 from murmura.node.run.forecast import forecast_lines
@@ -43,9 +42,7 @@ def command(
     device: str | None,
     data: str | None,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> int:
     """Benchmark this machine for the run in RUN_FILE, without starting a node.
 
@@ -54,18 +51,11 @@ def command(
 
     RUN_FILE defaults to the run in the settings.
     """
-    from murmura.node.host.config import load
     from murmura.node.run.bench import measure
     from murmura.node.run.membership import resolve
 
-    flags = {"state_dir": state_dir, "runtime_dir": runtime_dir, "run": run_file, "data": data}
-    effective = load(
-        {
-            key: value
-            for key, value in (flags | {"threads": threads, "device": device}).items()
-            if value
-        },
-        config_file=Path(config_file) if config_file else None,
+    effective = node.settings(
+        run=run_file or None, data=data or None, threads=threads, device=device
     )
     config, paths = effective.config, effective.paths
     paths.prepare()

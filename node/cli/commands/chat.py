@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from murmura.node.cli.commands.export import export_current
 from murmura.node.cli.model_options import (
     load_source,
     model_options,
@@ -57,7 +56,7 @@ def command(
     MODEL is the output of `murmura export` or a `save_pretrained` directory. Each line of input is
     one message.
     """
-    model = load_source(export_current, **which).model
+    model = load_source(**which).model
     from murmura.node.serving.conversation import Conversation
     from murmura.swarm.inference.sampling import Sampling
 

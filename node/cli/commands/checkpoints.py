@@ -3,37 +3,33 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import connect, json_option, node_options, paths_of, print_json
+from murmura.node.cli.options import (
+    ChosenNode,
+    json_option,
+    node_options,
+    print_json,
+    print_warnings,
+)
 from murmura.node.cli.render import start_table
 from murmura.node.errors import NodeError
-from murmura.node.export.options import NEWEST_IS_BEST, check_options
-from murmura.node.history.contributions import read_ledger
-from murmura.node.history.model_card import write_credits
 from murmura.node.host.clock import unix_s
-from murmura.node.host.paths import KEPT_RUN
 from murmura.node.modes import info_of
 from murmura.node.run import model_store
 from murmura.node.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
-from murmura.node.run.file_places import with_model_folder
-from murmura.node.run.last_run import last_run_of
-from murmura.protocols.errors import RemoteProtocolError
+from murmura.node.stored.export import export_abandoned, export_runs
+from murmura.node.stored.runs import StoredRun, stored_runs
 from murmura.protocols.ids import RunID
-from murmura.protocols.run import RunSpec, StartSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown
-from murmura.protocols.validation import Validation, ValidationHistory
-from murmura.swarm.answers.stored import stored_answers
-from murmura.swarm.mode_info import EXPORT_DTYPES, Merge
-from murmura.swarm.state.abandoned import abandoned_checkpoints
-from murmura.swarm.state.best_files import BestPart, read_history, scan_best
+from murmura.protocols.validation import Validation
+from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions
 from murmura.swarm.state.checkpoint import (
     FOLDER,
     WHOLE,
@@ -43,25 +39,7 @@ from murmura.swarm.state.checkpoint import (
     scan,
     verify,
 )
-from murmura.swarm.state.start import AMENDMENTS, whole_starts
-
-if TYPE_CHECKING:
-    from murmura.node.amendments.store import Store
-
-
-@dataclass(frozen=True, slots=True)
-class _RunHere:
-    """What one run has on this disk."""
-
-    run_id: RunID
-    folder: Path
-    spec: RunSpec | None
-    checkpoints: list[Checkpoint]
-    refused: list[Refused]
-    best: dict[BestPart, Checkpoint]
-    best_refused: list[Refused]
-    history: ValidationHistory
-    abandoned: list[Checkpoint]
+from murmura.swarm.state.start import whole_starts
 
 
 @click.group()
@@ -105,9 +83,7 @@ def list_command(
     *,
     folders: tuple[Path, ...],
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """List the checkpoints of every run, newest first. Use `verify` to check their contents.
 
@@ -122,7 +98,7 @@ def list_command(
     start a new run from that checkpoint. In moe runs, checkpoints written by
     `murmura export --checkpoint` are marked as gathered.
     """
-    runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
+    runs = list(stored_runs(node.paths().state_dir, folders))
     starts = _starts(runs)
     rows = [
         _row(run, checkpoint)
@@ -179,7 +155,7 @@ def _loss_text(row: dict[str, Any]) -> str:
     return f"  validation loss {row['validation_loss']:.4g}{when}{'  best' if row['best'] else ''}"
 
 
-def _starts(runs: list[_RunHere]) -> list[StartSpec]:
+def _starts(runs: list[StoredRun]) -> list[StartSpec]:
     """Return, of each run, the steps that another run can begin from, newest first."""
     starts: list[StartSpec] = []
     for run_id in dict.fromkeys(run.run_id for run in runs):
@@ -194,13 +170,11 @@ def _starts(runs: list[_RunHere]) -> list[StartSpec]:
 @command.command("verify")
 @json_option
 @node_options
-def verify_command(
-    *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> int:
+def verify_command(*, as_json: bool, node: ChosenNode) -> int:
     """Read every checkpoint and compare it with its manifest. Exit with 1 if any is damaged."""
     good: list[dict[str, Any]] = []
     bad: list[dict[str, Any]] = []
-    for run in _runs(state_dir, runtime_dir, config_file):
+    for run in stored_runs(node.paths().state_dir):
         bad += [_refused_row(item) for item in run.refused + run.best_refused]
         losses = {checkpoint: part.validation for part, checkpoint in run.best.items()}
         for checkpoint in (*run.checkpoints, *losses, *run.abandoned):
@@ -248,168 +222,31 @@ def export_command(
     dtype: str | None,
     folders: tuple[Path, ...],
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """Write the model of a checkpoint to PATH, in the same format as `murmura export`."""
     if best and (step is not None or abandoned):
         raise click.UsageError(
             f"--best and --{'abandoned' if abandoned else 'step'} cannot be combined"
         )
-    runs = list(_runs(state_dir, runtime_dir, config_file, also=folders))
+    runs = list(stored_runs(node.paths().state_dir, folders))
     runs = [run for run in runs if str(run.run_id).startswith(run_id)]
-    left = sorted({c.manifest.version for run in runs for c in run.abandoned})
+    options = ExportOptions(merge="original" if original else merged, dtype=dtype or "")
+    left = {c.manifest.version for run in runs for c in run.abandoned}
     if abandoned:
-        step = _abandoned_step(left, step)
-        runs = [
-            replace(run, checkpoints=run.abandoned, history=ValidationHistory())
-            for run in runs
-            if run.abandoned
-        ]
+        facts = export_abandoned(path, runs, options, step)
     elif step in left and all(c.manifest.version != step for run in runs for c in run.checkpoints):
         raise NodeError(
             f"step {step} is work that this node has left behind",
             f"`murmura checkpoints export PATH --abandoned --step {step}` writes it",
         )
-    merge: Merge = "original" if original else merged
-    facts = _export(
-        path, runs, step, merge=merge, best=best, dtype=dtype or "", abandoned=abandoned
-    )
+    else:
+        facts = export_runs(path, runs, options, step=step, best=best)
+    print_warnings(facts)
     if as_json:
         print_json({"schema_version": 1, **facts})
     else:
         click.echo(f"{path}: step {facts['step']}, {facts['bytes']:,} B")
-
-
-def _abandoned_step(left: Sequence[int], step: int | None) -> int:
-    if not left:
-        raise NodeError("this node has not left any work behind")
-    if step is not None and step not in left:
-        raise NodeError(
-            f"this node has left no work behind at step {step}",
-            f"it has these steps: {', '.join(map(str, left))}",
-        )
-    return left[-1] if step is None else step
-
-
-def export_last_run(
-    path: Path,
-    *,
-    merge: Merge,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
-    also: Sequence[Path] = (),
-    best: bool = False,
-    dtype: str = "",
-    step: int | None = None,
-) -> dict[str, Any] | None:
-    """Export the last run from its checkpoints, or return None if it has none. Raises NodeError."""
-    last = last_run_of(paths_of(state_dir, runtime_dir, config_file))
-    runs = [r for r in _runs(state_dir, runtime_dir, config_file, also=also) if r.run_id == last]
-    if not any(run.checkpoints or run.best for run in runs):
-        return None
-    return _export(path, runs, step, merge=merge, best=best, dtype=dtype, final=step is None)
-
-
-def state_dir_of(file: Path) -> Path | None:
-    """Return the state directory of a file among a run's checkpoints, or None for any other path."""
-    runs = next((folder for folder in file.resolve().parents if folder.name == "runs"), None)
-    if runs is None or not file.is_file():
-        return None
-    folder = runs / file.resolve().relative_to(runs).parts[0]
-    return runs.parent if (folder / KEPT_RUN).exists() else None
-
-
-def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
-    """Export the model that one checkpoint belongs to, by its file or manifest. Raises NodeError."""
-    stem = file.resolve().with_suffix("")
-    for run in _runs(str(state_dir), None, None):
-        alone = replace(run, checkpoints=[], best={}, history=ValidationHistory())
-        for found in (run.checkpoints, run.abandoned, list(run.best.values())):
-            step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
-            if step is None:
-                continue
-            if best := {
-                p: c for p, c in run.best.items() if c in found and p.validation.step == step
-            }:
-                return _export(
-                    path, [replace(alone, best=best)], None, merge=False, best=True, dtype=""
-                )
-            alone = replace(alone, checkpoints=found)
-            return _export(path, [alone], step, merge=False, best=False, dtype="")
-    raise NodeError(f"{file} is not an intact checkpoint", "`murmura checkpoints list` shows them")
-
-
-def _export(
-    path: Path,
-    runs: list[_RunHere],
-    step: int | None,
-    *,
-    merge: Merge,
-    best: bool,
-    dtype: str,
-    final: bool = False,
-    abandoned: bool = False,
-) -> dict[str, Any]:
-    stored = {run.run_id for run in runs if run.checkpoints or run.best}
-    # This node's copy of a run wins: it says where the base model is on this machine.
-    specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
-    if len(specs) != 1:
-        known = ", ".join(sorted(str(run_id)[:8] for run_id in specs)) or "none"
-        raise NodeError(
-            f"there are checkpoints of {len(specs)} runs here: {known}",
-            "choose one with `murmura checkpoints export PATH --run-id ID`",
-        )
-    (spec,) = specs.values()
-    from murmura.node.export.best import export_best
-    from murmura.node.export.checkpoints import export_checkpoints  # loads torch
-
-    runs = [run for run in runs if run.run_id in specs]
-    if other := [r.folder for r in runs if r.spec and r.spec.phase_id != spec.phase_id]:
-        raise NodeError(
-            f"{other[0]} is at another amendment of the run", "start the nodes with `murmura run`"
-        )
-    found = [checkpoint for run in runs for checkpoint in run.checkpoints]
-    histories = [run.history for run in runs]
-    if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
-        click.echo(
-            f"training diverged at step {min(diverged):,}, so its checkpoints may be poor; start a"
-            " new run with a lower learning rate or with gradient clipping",
-            err=True,
-        )
-    if best and spec.teaches_facts:
-        click.echo(NEWEST_IS_BEST, err=True)
-        best = False
-    if best:
-        check_options(spec.mode, ["best"])
-        retained = {part: c for run in reversed(runs) for part, c in run.best.items()}
-        facts = export_best(path, spec, retained, histories, found, merge=merge, dtype=dtype)
-        warnings = facts.pop("warnings")
-    else:
-        refused = [item for run in runs for item in run.refused]
-        facts = export_checkpoints(
-            path, spec, found, step=step, merge=merge, dtype=dtype, final=final, refused=refused
-        )
-        warnings = list(histories[0].until(facts["step"]).warnings)
-    if not (best or diverged) and step is None and facts["step"] < spec.training.steps:
-        warnings.append(
-            f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
-            " `murmura run` resumes the run or catches up with its peers"
-        )
-    credited = (
-        () if abandoned else read_ledger(runs[0].folder).entries
-    )  # those of the surviving lineage
-    is_scored = not (best or abandoned or merge == "original")
-    answers = stored_answers(runs[0].folder, spec, facts["step"]) if is_scored else None
-    warnings += write_credits(path, spec, facts["step"], credited, answers)
-    store = _amendments(runs[0].folder, spec.run_id)
-    if store is not None and store.newest().phases != store.active().phases:
-        warnings.append("this model is from before the last amendment, which `murmura run` applies")
-    for warning in warnings:
-        click.echo(warning, err=True)
-    return facts
 
 
 @command.command("delete", short_help="Delete this machine's checkpoints of a run.")
@@ -422,22 +259,20 @@ def delete_command(
     run: str,
     yes: bool,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """Permanently delete this machine's checkpoints of RUN, given by name or by a prefix of its id.
 
     A downloaded model is deleted with the last run that uses it, even if exported adapters refer to it.
     Other peers keep their checkpoints, and this node can join the run again.
     """
-    runs = list(_runs(state_dir, runtime_dir, config_file))
+    runs = list(stored_runs(node.paths().state_dir))
     named = [r for r in runs if str(r.run_id).startswith(run) or (r.spec and r.spec.name == run)]
     if len(named) != 1:
         known = ", ".join(shown(_title(r)) for r in named or runs) or "none"
         raise NodeError(f"{len(named)} runs here are called {run!r}", f"there are: {known}")
     (chosen,) = named
-    if _is_training(chosen.run_id, state_dir, runtime_dir, config_file):
+    if _is_training(chosen.run_id, node):
         raise NodeError(f"a node is training {_title(chosen)}", "`murmura drain` stops it")
     size = checkpoint_bytes(chosen.folder) + model_store.unshared_bytes(chosen.folder)
     text = f"{shown(_title(chosen))}: {size / 1e6:,.1f} MB"
@@ -452,68 +287,21 @@ def delete_command(
         click.echo(f"deleted {text}")
 
 
-def _title(run: _RunHere) -> str:
+def _title(run: StoredRun) -> str:
     return f"{run.spec.name} ({str(run.run_id)[:8]})" if run.spec else str(run.run_id)[:8]
 
 
-def _is_training(
-    run: RunID, state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> bool:
+def _is_training(run: RunID, node: ChosenNode) -> bool:
     """Tell whether the node of this state folder runs, and is in this run."""
     try:
-        with connect(state_dir, runtime_dir, config_file) as client:
+        with node.connect() as client:
             return bool(client.call("status")["run"]["run_id"] == str(run))
     except NodeError:  # nobody is there
         return False
 
 
-def _runs(
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
-    *,
-    also: Sequence[Path] = (),
-) -> Iterator[_RunHere]:
-    own = paths_of(state_dir, runtime_dir, config_file).state_dir
-    distinct = {path.resolve(): path.absolute() for path in (own, *also)}.values()
-    for folder in (run for path in distinct for run in sorted(path.glob("runs/*"))):
-        try:
-            run_id = RunID.from_text(folder.name)
-        except ValueError:
-            continue
-        found, refused = scan(folder / FOLDER, run_id)
-        whole, odd = scan(folder / WHOLE, run_id)
-        best, best_refused = scan_best(folder / FOLDER, run_id)
-        spec, history = _spec(folder, run_id), read_history(folder / FOLDER)
-        yield _RunHere(
-            *(run_id, folder, spec, found + whole, refused + odd, best, best_refused, history),
-            abandoned_checkpoints(folder, run_id),
-        )
-
-
-def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
-    store = _amendments(folder, run_id)
-    return _original(folder, run_id) if store is None else store.active().run
-
-
-def _original(folder: Path, run_id: RunID) -> RunSpec | None:
-    try:
-        raw = (folder / "run.msgpack").read_bytes()
-        return with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
-    except (OSError, RemoteProtocolError):
-        return None
-
-
-def _amendments(folder: Path, run_id: RunID) -> Store | None:
-    if not (folder / AMENDMENTS).exists() or (original := _original(folder, run_id)) is None:
-        return None
-    from murmura.node.amendments.store import Store  # loads cryptography
-
-    return Store(folder, original)
-
-
 def _row(
-    run: _RunHere, checkpoint: Checkpoint, measured: Validation | None = None
+    run: StoredRun, checkpoint: Checkpoint, measured: Validation | None = None
 ) -> dict[str, Any]:
     """Describe a checkpoint. `measured` is the evaluation of exactly its parameters, if known."""
     manifest = checkpoint.manifest
@@ -537,7 +325,7 @@ def _row(
     }
 
 
-def _is_best(run: _RunHere, checkpoint: Checkpoint) -> bool:
+def _is_best(run: StoredRun, checkpoint: Checkpoint) -> bool:
     if (best := run.history.best) is None:
         return False
     # A pipeline's final model has no copy among the best checkpoints.

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import json_option, node_options, print_json, text_options
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json, text_options
 from murmura.node.create.byte_model import toml
-from murmura.node.host.config import Effective, Setting, load
+from murmura.node.host.config import Effective, Setting
 from murmura.protocols.shown import shown
 
 
@@ -23,9 +23,9 @@ def command() -> None:
 @click.option("--effective", is_flag=True, help="Also show where each value comes from.")
 @json_option
 @node_options
-def show(*, effective: bool, as_json: bool, **which: str | None) -> None:
+def show(*, effective: bool, as_json: bool, node: ChosenNode) -> None:
     """Print every setting with its value."""
-    loaded = _load(**which)
+    loaded = node.settings()
     if as_json:
         settings = {
             item.key: {"value": _shown(item), "origin": item.origin} for item in loaded.settings
@@ -44,12 +44,12 @@ def show(*, effective: bool, as_json: bool, **which: str | None) -> None:
 @click.argument("run_file", required=False, type=click.Path(dir_okay=False))
 @json_option
 @node_options
-def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
+def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
     """Validate the settings and, if given, RUN_FILE and its data.
 
     Reports the memory that each stage needs. Exits with code 78 if anything is invalid.
     """
-    loaded = _load(**which)
+    loaded = node.settings()
     lines: list[str] = []
     report: dict[str, Any] = {"schema_version": 1, "ok": True}
     if chosen := run_file or loaded.config.run:
@@ -92,15 +92,15 @@ def check(*, run_file: str | None, as_json: bool, **which: str | None) -> None:
             click.echo(shown(line))
 
 
-@command.command(short_help="Print the [data] table for files of the kind text or documents.")
+@command.command(short_help="Print the [data] table of a run file.")
 @click.argument("pattern")
 @click.option(
     "--bytes-max", type=int, default=None, metavar="BYTES", help="Maximum amount of text to use."
 )
 @click.option(
     "--kind",
-    type=click.Choice(["documents", "text"]),
-    help="documents: extract text from .docx, .html, .pdf, tables and any encoding; text: read raw bytes.",
+    type=click.Choice(["examples", "documents", "text"]),
+    help="Use examples. The others are the kinds of earlier releases, and remain the default.",
 )
 @text_options
 @click.option(
@@ -122,10 +122,14 @@ def data(
 
     Comments above the section report what was read, and which files were skipped and why.
 
-    This covers the data kinds "text" and "documents". `murmura new` writes the kind "examples",
-    which has other hashes: check such data with `murmura config check RUN_FILE`.
+    For a run file that you write yourself, pass --kind examples. `murmura new` writes a whole one.
     """
-    from murmura.node.cli.data_section import documents_section, is_plain, text_section
+    from murmura.node.cli.data_section import (
+        documents_section,
+        examples_section,
+        is_plain,
+        text_section,
+    )
 
     is_library = pattern.startswith("{stdlib}")
     if pattern and not is_library:
@@ -133,7 +137,11 @@ def data(
         pattern = str(Path(pattern).expanduser().absolute())
     if kind is None and not (encoding or column or every_file):
         kind = "text" if is_library or is_plain(pattern, bytes_max=bytes_max) else None
-    if kind == "text":
+    if kind == "examples":
+        if every_file or bytes_max is not None:
+            raise click.UsageError("--files and --bytes-max do not apply to --kind examples")
+        comments, table = examples_section(pattern, encoding=encoding, column=column)
+    elif kind == "text":
         comments, table = text_section(pattern, bytes_max=bytes_max)
     else:
         comments, table = documents_section(
@@ -144,12 +152,6 @@ def data(
     click.echo("[data]")
     for key, value in table.items():
         click.echo(f"{key} = {toml(value)}")
-
-
-def _load(state_dir: str | None, runtime_dir: str | None, config_file: str | None) -> Effective:
-    flags = {"state_dir": state_dir, "runtime_dir": runtime_dir}
-    given = {key: value for key, value in flags.items() if value is not None}
-    return load(given, config_file=Path(config_file) if config_file else None)
 
 
 def _check_invite(text: str) -> None:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from pathlib import Path
 
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.protocols.shown import shown
 
 
@@ -24,9 +23,7 @@ def command(
     join: str | None,
     listen: tuple[str, ...],
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> int:
     """Diagnose problems that could keep a node from running on this machine.
 
@@ -36,14 +33,8 @@ def command(
     Exits with code 1 if a problem is found.
     """
     from murmura.node.doctor.checks import examine
-    from murmura.node.host.config import load
 
-    flags = {"state_dir": state_dir, "runtime_dir": runtime_dir, "join": join, "listen": listen}
-    effective = load(
-        {key: value for key, value in flags.items() if value},
-        config_file=Path(config_file) if config_file else None,
-    )
-    findings = list(examine(effective))
+    findings = list(examine(node.settings(join=join or None, listen=listen or None)))
     healthy = all(finding.ok for finding in findings)
     if as_json:
         print_json(

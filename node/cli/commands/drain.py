@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import ControlError, LostError, NodeError, NotRunningError
 from murmura.node.modes import MODES, info_of
@@ -39,9 +39,7 @@ def command(
     deadline: float | None,
     no_wait: bool,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> int:
     """Stop the node gracefully: finish in-flight work, hand over its state and exit.
 
@@ -49,9 +47,8 @@ def command(
     """
     began_s = time.monotonic()
     params = {} if deadline is None else {"deadline_s": deadline}
-    options = state_dir, runtime_dir, config_file
     lost: dict[str, str] = {}
-    with connect(*options) as client, connect(*options) as end:
+    with node.connect() as client, node.connect() as end:
         end.ask("ended")
         answer = client.call("drain", **params)
         if not no_wait:

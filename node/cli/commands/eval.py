@@ -6,25 +6,33 @@ import functools
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from murmura.node.cli.commands.checkpoints import export_file, export_last_run, state_dir_of
-from murmura.node.cli.commands.export import export_current
 from murmura.node.cli.commands.new import data_on_disk, model_on_disk
 from murmura.node.cli.model_options import compute_options, load_settings
-from murmura.node.cli.options import F, dataset_options, json_option, node_options, print_json
+from murmura.node.cli.options import (
+    ChosenNode,
+    F,
+    dataset_options,
+    json_option,
+    node_options,
+    print_json,
+    print_warnings,
+)
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.host.paths import Paths
 from murmura.node.run.snapshot import snapshot_path
+from murmura.node.stored.export import export_current, export_file, export_last_run
+from murmura.node.stored.runs import state_dir_of
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
 from murmura.swarm.data.places import beside, names_any
 
-_PLACES: Final = ("state_dir", "runtime_dir", "config_file")
 _ROLES: Final = ("prompt", "answer", "system", "messages")
 _MODEL_FILES: Final = ("config.json", "adapter_config.json")
 
@@ -127,11 +135,11 @@ def command(
         raise click.UsageError("--list takes a run file, or no argument for this node's run")
     if is_run_file and not lists:
         raise click.UsageError("a run file has no weights: name an export, or add --list")
-    places = {key: options[key] for key in _PLACES}
+    node: ChosenNode = options["node"]
     if model is not None and (state_dir := state_dir_of(Path(model).expanduser())):
-        places["state_dir"] = str(state_dir)
+        node = replace(node, state_dir=str(state_dir))
     files = _files(data, options)
-    settings = load_settings(device=options["device"], threads=options["threads"], **places)
+    settings = load_settings(node, device=options["device"], threads=options["threads"])
     from murmura.node.serving.source import explained_errors
 
     out_of_memory = NodeError("there is not enough memory", "try `murmura eval --batch 1`")
@@ -151,7 +159,7 @@ def command(
             device=settings.config.device,
             trust_template=options["trust_chat_template"],
         )
-        with _export(model, settings.paths, places, step=step, best=best) as export:
+        with _export(model, settings.paths, step=step, best=best) as export:
             result = evaluate(export, settings.paths, request, Display(_say, _progress))
     if as_json:
         print_json({"schema_version": 1, **result})
@@ -183,9 +191,7 @@ def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
 
 
 @contextmanager
-def _export(
-    model: str | None, paths: Paths, places: dict[str, Any], *, step: int | None, best: bool
-) -> Iterator[Path]:
+def _export(model: str | None, paths: Paths, *, step: int | None, best: bool) -> Iterator[Path]:
     """Yield MODEL as an export, which is temporary for a checkpoint or a run. Raises NodeError."""
     named = None if model is None else Path(model_on_disk(model)).expanduser()
     if named is not None and state_dir_of(named) is None:
@@ -193,12 +199,12 @@ def _export(
         return
     with snapshot_path(paths) as path:
         if named is not None:
-            export_file(path, named, paths.state_dir)
+            print_warnings(export_file(path, named, paths.state_dir))
         elif step is None:
-            facts = export_current(path, {"best": True} if best else {}, (), places)
-            for warning in facts.get("warnings", ()):
-                _say(warning)
-        elif export_last_run(path, merge=False, step=step, **places) is None:
+            print_warnings(export_current(path, paths, {"best": True} if best else {}))
+        elif facts := export_last_run(path, paths, step=step):
+            print_warnings(facts)
+        else:
             raise NodeError("this node has no checkpoints")
         yield path
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 import click
 
 from murmura.node.cli.heat import heat_lines
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.errors import NodeError
 from murmura.protocols.shown import shown
 
@@ -24,9 +24,7 @@ _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age
 def command(
     *,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
     heat: bool,
 ) -> None:
     """List the experts of a mixture-of-experts (moe) run, with their hosts and load.
@@ -34,7 +32,7 @@ def command(
     "rows" counts the inputs that this node sent to each expert. Steps, staleness and age are
     shown only for experts hosted on this node.
     """
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         status = client.call("status")
     section = status["services"].get("moe", {})
     if status["life"]["state"] == "paused":

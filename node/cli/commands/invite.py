@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import click
 
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.doctor.from_outside import only_at_home, what_to_do
 
 
 @click.command()
 @json_option
 @node_options
-def command(
-    *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> None:
+def command(*, as_json: bool, node: ChosenNode) -> None:
     """Print an invite to this node's run.
 
     Anyone who has it can join with `murmura run --join INVITE`. If the run does not share its
     data, they also pass their own copy; the complete command is printed on stderr.
     """
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("invite")
     if as_json:
         print_json(answer)

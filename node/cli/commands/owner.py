@@ -9,7 +9,7 @@ import click
 
 from murmura.node.amendments.keys import default_key, import_key, keys_in
 from murmura.node.cli.as_node_user import run_as
-from murmura.node.cli.options import json_option, node_options, paths_of, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.errors import ConfigError
 from murmura.node.host.identity import Identity
 from murmura.node.host.node_user import followed, node_user
@@ -27,21 +27,17 @@ def command(
     backup: Path | None,
     restore: Path | None,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """Print the public ID of this machine's owner key.
 
     The key signs amendments to the runs that you create. If you lose it, those runs keep training
     but cannot be changed. To hand a run over, pass the new owner's ID to `murmura amend --owner ID`.
     """
-    paths = paths_of(state_dir, runtime_dir, config_file)
-    places = {"config_file": config_file, "restore": restore}
-    if user := node_user(paths.state_dir):
-        key, keys = run_as(user, paths, _keys, places)
+    if user := node_user(node.paths().state_dir):
+        key, keys = run_as(user, node, _keys, {"restore": restore})
     else:
-        key, keys = _keys(state_dir=paths.state_dir, restore=restore)
+        key, keys = _keys(node=node, restore=restore)
     if backup:
         try:
             if user is None:
@@ -65,10 +61,8 @@ def command(
         click.echo(str(key.peer_id))
 
 
-def _keys(
-    *, state_dir: str | Path, restore: Path | None, **_: object
-) -> tuple[Identity, list[str]]:
+def _keys(*, node: ChosenNode, restore: Path | None) -> tuple[Identity, list[str]]:
     """Return the restored or default key, and the IDs of all keys."""
-    folder = Path(state_dir)
+    folder = node.paths().state_dir
     key = import_key(folder, restore) if restore else default_key(folder)
     return key, list(map(str, keys_in(folder)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 
 
 @click.command()
@@ -15,15 +15,13 @@ def command(
     *,
     peer: str,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> None:
     """Unban PEER, and ignore any evidence against it for 30 days.
 
     `murmura unban` and `murmura pardon` are the same command.
     """
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("pardon", peer=peer)
     if as_json:
         print_json(answer)

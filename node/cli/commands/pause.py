@@ -10,7 +10,7 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.cli.commands.drain import waits_for
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.protocols.shown import shown
 
@@ -48,9 +48,7 @@ def command(
     span: str | None,
     no_wait: bool,
     as_json: bool,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> int:
     """Pause the node until `murmura resume`, freeing its memory and compute device.
 
@@ -62,10 +60,10 @@ def command(
     except ValueError as error:
         raise click.UsageError(f"--for: {error}") from error
     began_s = time.monotonic()
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("pause", **params)
     if not no_wait:
-        _wait_until_paused(state_dir, runtime_dir, config_file)
+        _wait_until_paused(node)
     seconds = round(time.monotonic() - began_s, 2)
     if as_json:
         report = {"schema_version": 1, "waited": not no_wait, "seconds": seconds}
@@ -76,15 +74,13 @@ def command(
     return exit_codes.OK
 
 
-def _wait_until_paused(
-    state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> None:
+def _wait_until_paused(node: ChosenNode) -> None:
     """Ask until the node says so; in between it is away for a moment, since it starts anew."""
     began_s = time.monotonic()
     said = {""}
     while time.monotonic() - began_s < WAIT_S:
         try:
-            with connect(state_dir, runtime_dir, config_file) as client:
+            with node.connect() as client:
                 status: dict[str, Any] = client.call("status")
         except (ControlError, NotRunningError):
             time.sleep(_POLL_S)

@@ -6,18 +6,16 @@ from typing import Any
 
 import click
 
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.protocols.shown import shown
 
 
 @click.command()
 @json_option
 @node_options
-def command(
-    *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> None:
+def command(*, as_json: bool, node: ChosenNode) -> None:
     """List connected peers and their details."""
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("peers")
     if as_json:
         print_json(answer)

@@ -5,17 +5,15 @@ from __future__ import annotations
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 
 
 @click.command()
 @json_option
 @node_options
-def command(
-    *, as_json: bool, state_dir: str | None, runtime_dir: str | None, config_file: str | None
-) -> int:
+def command(*, as_json: bool, node: ChosenNode) -> int:
     """Resume a paused node. It rejoins the run and trains when its schedule allows."""
-    with connect(state_dir, runtime_dir, config_file) as client:
+    with node.connect() as client:
         answer = client.call("resume")
     if as_json:
         print_json(answer)

@@ -7,7 +7,6 @@ from typing import IO, Any
 
 import click
 
-from murmura.node.cli.commands.export import export_current
 from murmura.node.cli.model_options import load_source, model_options
 from murmura.node.errors import ConfigError
 from murmura.node.host.http_address import parse_address
@@ -71,7 +70,7 @@ def command(
             f"other machines can reach {wanted}, so an API key is required",
             "pass --api-key-file or --api-key",
         )
-    source = load_source(export_current, **which)
+    source = load_source(**which)
     import signal
 
     import trio

@@ -13,7 +13,7 @@ import click
 from murmura.node import exit_codes
 from murmura.node.cli.activity import remote_activity
 from murmura.node.cli.contributions import contributions_text
-from murmura.node.cli.options import connect, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import ControlError
 from murmura.node.light.ask import status_of
@@ -48,9 +48,7 @@ def command(
     watch: bool,
     peer: str | None,
     join: str | None,
-    state_dir: str | None,
-    runtime_dir: str | None,
-    config_file: str | None,
+    node: ChosenNode,
 ) -> int:
     """Show a node's training progress and health.
 
@@ -64,8 +62,8 @@ def command(
     if join is not None:
         raise click.UsageError("--join requires --peer; the local node needs no invite")
     if watch and not as_json and sys.stdout.isatty():
-        return _watch(lambda: connect(state_dir, runtime_dir, config_file))
-    with connect(state_dir, runtime_dir, config_file) as client:
+        return _watch(lambda: node.connect())
+    with node.connect() as client:
         while True:
             report = client.call("status")
             _show(report, as_json=as_json, everything=everything)

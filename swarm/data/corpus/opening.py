@@ -8,11 +8,9 @@ import tempfile
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import IO, Final, TypeAlias, cast
+from typing import IO, Final, cast
 
 from murmura.protocols.run import (
-    ChatsSpec,
-    DataSpec,
     ExamplesSpec,
     HuggingFaceSpec,
     OwnDataSpec,
@@ -23,19 +21,16 @@ from murmura.swarm.data.chat.render import UnsupportedError
 from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
 from murmura.swarm.data.corpus.origins import Origins
 from murmura.swarm.data.corpus.own import open_own
-from murmura.swarm.data.corpus.samplers import Batching, sampler_of
 from murmura.swarm.data.corpus.source import run_records
 from murmura.swarm.data.corpus.split import Corpus, split_store
 from murmura.swarm.data.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.sampler import Dataset
+from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.data.legacy.text import read_run_text
-from murmura.swarm.data.sequences import Sampler
+from murmura.swarm.data.sequences import RunText
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.state.files import replacing
 
-RunText: TypeAlias = Corpus | bytes | memoryview
-"""A corpus for the kind `examples`; one stream of bytes or tokens for the other kinds."""
 _CACHE: Final = "tokens-examples-1"
 
 
@@ -59,7 +54,8 @@ def open_text(
     if not isinstance(model, HuggingFaceSpec):
         if isinstance(data, ExamplesSpec | OwnDataSpec):
             return _open_corpus(run, ByteEncoder(), path, kept_in, origins)
-        return read_run_text(data, path=path, memory_max_bytes=memory_max_bytes).data
+        text = read_run_text(data, path=path, memory_max_bytes=memory_max_bytes)
+        return TokenStream(text.data, data)
     from murmura.swarm.huggingface.opening import check_model, open_tokens  # loads torch
     from murmura.swarm.huggingface.targets import check_targets
 
@@ -67,27 +63,7 @@ def open_text(
         tokenizer = load_tokenizer(check_model(model))
         check_targets(model)
         return _open_corpus(run, TokenEncoder(model, tokenizer, data.chat), path, kept_in, origins)
-    return open_tokens(model, data, path=path, kept_in=kept_in)
-
-
-def open_sampler(text: RunText, data: DataSpec, batching: Batching) -> Sampler:
-    """Return the sampler that belongs to the data kind. Raises DataError."""
-    if isinstance(text, Corpus):
-        return sampler_of(text, batching)
-    assert isinstance(data, TextSpec)
-    evaluated = -(-batching.evaluation_samples // batching.sequences)
-    return Dataset(
-        text,
-        seed=batching.seed,
-        sequences=batching.sequences,
-        context=batching.context,
-        held_out=data.held_out,
-        answers_of=(batching.microbatches, evaluated) if isinstance(data, ChatsSpec) else None,
-    )
-
-
-def token_count(text: RunText) -> int:
-    return len(text.tokens if isinstance(text, Corpus) else text)
+    return TokenStream(open_tokens(model, data, path=path, kept_in=kept_in), data)
 
 
 def _open_corpus(

@@ -5,44 +5,21 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.data.corpus.order import sample_at
-from murmura.swarm.data.corpus.split import Corpus, Sequences
 from murmura.swarm.data.corpus.store import key_of
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import IGNORED, PADDING, Sampler, TokenBatch
+from murmura.swarm.data.sequences import IGNORED, PADDING, Batching, TokenBatch
+
+if TYPE_CHECKING:
+    from murmura.swarm.data.corpus.split import Corpus, Sequences
 
 _FILLER: Final = (~0, ~0)
 """Completes the last validation batch. It has no targets."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Batching:
-    seed: int
-    """Of the training order. Validation batches do not depend on it."""
-    context: int
-    sequences: int
-    """Per microbatch."""
-    microbatches: int
-    """Per optimizer step."""
-    evaluation_samples: int
-
-    def step_positions(self, step: int) -> range:
-        size = self.sequences * self.microbatches
-        return range(step * size, (step + 1) * size)
-
-    def microbatch(self, index: int) -> slice:
-        return slice(index * self.sequences, (index + 1) * self.sequences)
-
-
-def sampler_of(corpus: Corpus, batching: Batching) -> Sampler:
-    """Raises DataError."""
-    return (WindowSampler if corpus.is_bytes else ExampleSampler)(corpus, batching)
 
 
 class ExampleSampler:

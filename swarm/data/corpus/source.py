@@ -11,7 +11,7 @@ from typing import BinaryIO, cast
 
 from murmura.protocols.run import DataSpec, ExamplesSpec, TextSpec
 from murmura.swarm.data.errors import DATA_SETTING, OWN_DATA_HINT, DataError
-from murmura.swarm.data.examples.example import Record
+from murmura.swarm.data.examples.example import Conversation, Record
 from murmura.swarm.data.examples.prepared import line_of, read_prepared
 from murmura.swarm.data.examples.reading import read_records
 from murmura.swarm.data.examples.report import Report
@@ -44,6 +44,19 @@ def run_records(spec: ExamplesSpec, path: str = "") -> Iterator[Record]:
             " The run's owner can replace its text with `murmura amend --data PATH`."
             f" Found here: {found}"
         )
+
+
+def plain_text_hash(spec: ExamplesSpec, place: str, report: Report) -> str:
+    """Return the `data.sha256` of a dataset without conversations. Raises DataError."""
+    digest = hashlib.sha256()
+    for record in read_records(place, spec, report):
+        if isinstance(record.example, Conversation):
+            raise DataError(
+                f"{place} has conversations, whose table depends on the model:"
+                " `murmura new PATH --model MODEL` writes it"
+            )
+        digest.update(line_of(record))
+    return digest.hexdigest()
 
 
 def write_prepared(

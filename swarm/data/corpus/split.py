@@ -12,8 +12,10 @@ from numpy.typing import NDArray
 
 from murmura.protocols.run.data import SplitSpec
 from murmura.swarm.data.corpus.order import permutation
+from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
 from murmura.swarm.data.corpus.store import Entry, Store, key_of
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.sequences import Batching, Sampler
 
 Sequences: TypeAlias = NDArray[np.void]
 """A structured array with the fields of `Entry`."""
@@ -30,6 +32,8 @@ _HASHES_MAX: Final = 20_000_000
 
 @dataclass(frozen=True, slots=True)
 class Corpus:
+    """The `RunText` of the data kinds `examples` and `own`."""
+
     tokens: memoryview
     start: tuple[int, ...]
     """Precedes every sequence of plain text."""
@@ -53,6 +57,13 @@ class Corpus:
         return (
             int(self.training["length"].sum()) // context if self.is_bytes else len(self.training)
         )
+
+    def sampler(self, batching: Batching) -> Sampler:
+        return (WindowSampler if self.is_bytes else ExampleSampler)(self, batching)
+
+    def validation_start(self) -> tuple[Sequence[int], bool]:
+        first = (self.validation if len(self.validation) else self.training)[0]
+        return self.read(first), not first["is_text"]
 
     def read(self, sequence: np.void) -> list[int]:
         """Return a sequence's tokens, with `~t` for those that are not learned."""

@@ -11,14 +11,18 @@ negative float32 in place of its first target.
 from __future__ import annotations
 
 import hashlib
+import itertools
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.frames import TensorSpec
+from murmura.protocols.run import ChatsSpec, TextSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import TokenBatch
+from murmura.swarm.data.sequences import Batching, TokenBatch
 
+_QUESTION_WITHIN: Final = 1 << 14
 _COUNTER: Final = struct.Struct("<QQQ")
 _NEGATIVE: Final = struct.Struct("<f")
 
@@ -108,3 +112,29 @@ class Dataset:
         counter = _COUNTER.pack(step, index, sequence)
         digest = hashlib.blake2b(counter, digest_size=8, key=self._seed, person=purpose).digest()
         return int.from_bytes(digest, "little")
+
+
+@dataclass(frozen=True, slots=True)
+class TokenStream:
+    """The `RunText` of these data kinds: bytes, or a view of int32 tokens."""
+
+    tokens: bytes | memoryview
+    spec: TextSpec
+
+    def sampler(self, batching: Batching) -> Dataset:
+        batches = batching.microbatches, -(-batching.evaluation_samples // batching.sequences)
+        return Dataset(
+            self.tokens,
+            seed=batching.seed,
+            sequences=batching.sequences,
+            context=batching.context,
+            held_out=self.spec.held_out,
+            answers_of=batches if isinstance(self.spec, ChatsSpec) else None,
+        )
+
+    def validation_start(self) -> tuple[Sequence[int], bool]:
+        start = len(self.tokens) - int(len(self.tokens) * self.spec.held_out)
+        tokens = self.tokens[start : start + _QUESTION_WITHIN]
+        if isinstance(self.spec, ChatsSpec):  # the stream may start in the middle of a question
+            return list(itertools.dropwhile(lambda token: token < 0, tokens)), True
+        return tokens, False

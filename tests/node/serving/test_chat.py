@@ -15,11 +15,11 @@ from murmura.node.serving.source import Source
 from murmura.protocols.shown import shown_lines
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.export.writing import describe, save_model
-from murmura.swarm.huggingface.chat import turns_of
 from murmura.swarm.huggingface.language_model import renderer_of, template_renderer
 from murmura.swarm.inference.model import ContextError
 from murmura.swarm.inference.sampling import Sampling
 from tests.node.serving.scripted import Scripted
+from tests.swarm.data.legacy.runs import turns_of
 from tests.swarm.export.gguf.exports import tuned
 from tests.swarm.export.test_exports import load
 from tests.swarm.huggingface.families import write_family

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective import claims
-from murmura.protocols.collective.messages import decode_untrusted
 from murmura.protocols.collective.plan import Plan, Report, Share, member_name, to_bytes
 from murmura.protocols.collective.planner import next_plan
 from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.trust import FAULTS_MAX, RECORDS_MAX, Fault, Trust
 from murmura.protocols.collective.votes import Vote, VoteWanted
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.untrusted import decode_untrusted
 from tests.sim.collective.world import peer
 
 GROSS = Fault("gross", FAULTS_MAX)

@@ -9,7 +9,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from murmura.protocols.core import Blame, Publish, Send, Tick
+from murmura.protocols.core import Blame, Send, Tick
 from murmura.protocols.ids import PeerID
 
 if TYPE_CHECKING:
@@ -84,8 +84,6 @@ class SimPeer:
         match effect:
             case Send():
                 self.world.cast(self, effect.peer, effect.message)
-            case Publish():
-                self.world.topic.publish(self.peer_id, effect.message)
             case Blame():
                 pass  # the checkers have seen it
             case _:

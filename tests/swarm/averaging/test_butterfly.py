@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from murmura.protocols.errors import LocalProtocolError
 from murmura.swarm.averaging.butterfly import (
     clip_scale,
-    part_hash,
     part_slices,
     reduce_part,
     squared_norm,
@@ -66,11 +65,6 @@ def test_the_squared_norm_is_the_same_for_any_number_of_threads(elements: int) -
 
 def test_squared_norms_do_not_overflow_float32() -> None:
     assert squared_norm(torch.full((2,), 1e30)) == pytest.approx(2e60)
-
-
-def test_equal_hashes_mean_equal_bits() -> None:
-    assert part_hash(torch.tensor([0.0])) != part_hash(torch.tensor([-0.0]))
-    assert part_hash(torch.arange(8.0)[2:4]) == part_hash(torch.tensor([2.0, 3.0]))
 
 
 def test_clipping_bounds_the_norm_over_all_stages() -> None:

@@ -7,12 +7,20 @@ import pytest
 import torch
 from safetensors.torch import save_file
 
+from murmura.node.errors import NodeError
+from murmura.node.export.checkpoints import write_model
 from murmura.protocols.run import ByteTransformerSpec
-from murmura.swarm.export.single_file import ExportError, export_model, load_model, sample
+from murmura.swarm.export.single_file import ExportError, load_model, sample
+from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 from tests.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 RUN = tiny_run(dtype="float32")
+
+
+def export_model(path, run, *, step, stages):
+    parameters = {name: tensor for stage in stages for name, tensor in stage.items()}
+    write_model(path, run, StoredModel(step, parameters))
 
 
 def exported(path: Path) -> Path:
@@ -38,7 +46,7 @@ def test_the_same_model_gives_the_same_bytes_and_no_partial_file_is_left(tmp_pat
 
 
 def test_a_model_with_a_stage_missing_is_not_written(tmp_path: Path) -> None:
-    with pytest.raises(ExportError, match="missing"):
+    with pytest.raises(NodeError, match="missing"):
         export_model(tmp_path / "model", RUN, step=0, stages=[HostedStage(RUN, 1).parameters()])
     assert list(tmp_path.iterdir()) == []
 
@@ -47,7 +55,7 @@ def test_parameters_of_another_width_are_not_written(tmp_path: Path) -> None:
     wide = dataclasses.replace(
         RUN, model=ByteTransformerSpec(layers=3, width=32, heads=2, context=16)
     )
-    with pytest.raises(ExportError):
+    with pytest.raises(NodeError, match="another shape"):
         export_model(
             tmp_path / "model",
             RUN,

@@ -14,11 +14,11 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.run import ChatsSpec, RunSpec
 from murmura.swarm.data.legacy.chats import ANSWER, ANSWER_END, conversation_in, marked_text
 from murmura.swarm.export.writing import save_model
-from murmura.swarm.huggingface.chat import template_of, turns_of
+from murmura.swarm.huggingface.chat import template_of
 from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.task import TextTask, open_task
 from murmura.swarm.pipeline.data import load_dataset
-from tests.swarm.data.corpus.runs import legacy_run_file
+from tests.swarm.data.legacy.runs import legacy_run_file, turns_of
 from tests.swarm.huggingface.folders import make_folder, transformers
 
 CHATML = (
@@ -102,7 +102,7 @@ def test_the_loss_is_the_mean_over_the_answer_tokens_of_a_step(tmp_path: Path) -
     assert isinstance(task, TextTask)
     module = task.build(0)
     batch = task.batches(0, salt=b"us")(3)
-    text = task.text
+    text = task.text.tokens
     whole = [token for token in text if token >= 0]
     assert 0.2 < len(whole) / len(text) < 0.8
     tokenizer = transformers.PreTrainedTokenizerFast.from_pretrained(run.model.folder)
@@ -123,7 +123,7 @@ def test_the_loss_is_the_mean_over_the_answer_tokens_of_a_step(tmp_path: Path) -
 def test_a_pipelines_microbatches_have_the_same_mean(tmp_path: Path) -> None:
     run = chat_run(tmp_path, stages=2)
     dataset = load_dataset(run)
-    module = TextTask(run, dataset._text).build(0)
+    module = TextTask(run, None).build(0)
     losses, windows = [], []
     for index in range(run.table.microbatches):
         batch = dataset.training_batch(5, index)

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.chat import turns_of
 from murmura.swarm.huggingface.hub import download
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.text_model import open_folder
@@ -54,7 +53,6 @@ def test_only_the_opening_thread_is_offline(
         return original(*args, **kwargs)
 
     monkeypatch.setattr(target, spy)
-    turns_of(source)
     export(source, tmp_path / "whole")
     export(source, tmp_path / "adapters", rank=2)
     open_folder(tmp_path / "adapters")

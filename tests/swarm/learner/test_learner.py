@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from murmura.protocols.run import RunSpec, run_from_plain
+from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, Task, TextTask, open_task
 
@@ -64,7 +65,9 @@ def test_whatever_a_model_computes_with_is_on_its_device(kind: str) -> None:
     text = {"kind": "text", "pattern": "{stdlib}/this.py", "sha256": "0" * 64}
     reads = {"data": text} if kind == "byte-transformer" else {}
     run = run_from_plain(PLAIN | reads | {"model": {"kind": kind}})
-    task = TextTask(run, bytes(range(256)) * 100) if reads else open_task(run)
+    task = (
+        TextTask(run, TokenStream(bytes(range(256)) * 100, run.data)) if reads else open_task(run)
+    )
     meta = torch.device("meta")
     module = task.build(1).to(meta)
     loss = task.loss(module, task.batches(0, salt=b"")(0).to(meta))

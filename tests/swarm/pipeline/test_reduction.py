@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -14,7 +15,7 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.view import Ballot
 from murmura.protocols.replies import Hello
-from murmura.swarm.averaging.butterfly import part_hash, reduce_part
+from murmura.swarm.averaging.butterfly import reduce_part
 from murmura.swarm.calls import Caller, Service
 from murmura.swarm.pipeline import reduction
 from murmura.swarm.pipeline.reduction import ReducedGradient, Reduction, ReductionFailedError
@@ -80,7 +81,7 @@ def check(results: list[ReducedGradient | ReductionFailedError], contributors: i
     for result in results:
         assert isinstance(result, ReducedGradient)
         assert torch.equal(result.mean, mean)
-        assert result.gradient_hash == part_hash(mean)
+        assert result.gradient_hash == hashlib.sha256(mean.numpy()).digest()
         assert result.squared_norm == pytest.approx(float(mean.double().square().sum()), rel=1e-12)
 
 

@@ -13,7 +13,8 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply, state_call_untrusted
+from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Refusal, Service, WireTensor
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.state import chunks
@@ -120,7 +121,7 @@ def fetch(*donors: Donor, witnesses: int = 0) -> tuple[FetchedState | None, list
 
 async def serve(network: MemoryNetwork, peer: PeerID, donor: Donor) -> None:
     async def answer(incoming: Incoming) -> Answer:
-        return donor(state_call_untrusted(StateCall, incoming.message))
+        return donor(decode_untrusted(StateCall, incoming.message))
 
     served: Callable[[Incoming], Awaitable[Answer]] = answer
     host = network.join(peer)

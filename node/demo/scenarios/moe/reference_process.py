@@ -23,7 +23,7 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
-from murmura.swarm.data.legacy.text import read_run_text
+from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, TextTask
 
@@ -63,7 +63,7 @@ def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
     training = dataclasses.replace(run.training, evaluation_samples=HELD_OUT)
     run = dataclasses.replace(run, training=training)
     assert isinstance(run.data, TextSpec)
-    task = LocalTask(run, read_run_text(run.data).data)
+    task = LocalTask(run, open_text(run))
     tell({"doing": "testing the models of the swarm"})
     found = [_loss_of(run, task, model) for model in models]
     by_rate = {}

@@ -17,7 +17,8 @@ from murmura.swarm.data.corpus.order import permutation
 from murmura.swarm.data.corpus.source import write_prepared
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.task import open_task
-from tests.swarm.data.corpus.runs import faq, legacy_run_file, new, write_rows
+from tests.swarm.data.corpus.runs import faq, new, write_rows
+from tests.swarm.data.legacy.runs import legacy_run_file
 from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import transformers
 

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import click
 import torch
 from safetensors.torch import load_file
 
@@ -16,7 +15,7 @@ from murmura.node.errors import NodeError
 from murmura.node.export.checkpoints import write_model
 from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
-from murmura.node.host.config import NodeConfig
+from murmura.node.host.config import Effective, NodeConfig
 from murmura.node.host.paths import Paths
 from murmura.node.run.forecast import room_for_activations
 from murmura.node.run.last_run import last_run_of
@@ -27,41 +26,39 @@ from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.learner.personal import Personal, personalize
-from murmura.swarm.mode_info import Merge
+from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.state.start import PARAMETERS_SUFFIX
 
 
 def export_personal(
     path: Path,
-    paths: Paths,
-    config: NodeConfig,
+    settings: Effective,
     export_shared: Callable[[Path], dict[str, Any]],
-    *,
-    merge: Merge,
-    dtype: str,
+    options: ExportOptions,
+    say: Callable[[str], None],
 ) -> dict[str, Any]:
     """Adapt the model that `export_shared` writes, save it, and return facts about it. Raises NodeError."""
-    run, folder = _last_run(paths)
+    run, folder = _last_run(settings.paths)
     if not path.parent.is_dir():
         raise NodeError(f"the directory {path.parent} does not exist")
-    if merge and not getattr(run.model, "lora", None):
+    if options.merge and not getattr(run.model, "lora", None):
         raise NodeError("this run trains the whole model: there is nothing to merge")
     with tempfile.TemporaryDirectory(dir=folder) as scratch:
         file = Path(scratch, f"shared{PARAMETERS_SUFFIX}")
         shared = export_shared(file)
-        personal = _adapt(run, file, folder, config)
+        personal = _adapt(run, file, folder, settings.config, say)
     about = {
         "personal_steps": personal.best.step,
         "shared_validation_loss": round(personal.shared_loss, 4),
         "validation_loss": round(personal.best.loss, 4),
     }
     model = StoredModel(shared["step"], personal.parameters, about)
-    facts = write_model(path, run, model, merge=merge, dtype=dtype)
+    facts = write_model(path, run, model, options)
     warnings = list(shared.get("warnings", ()))
     warnings += write_credits(path, run, model.step, read_ledger(folder).entries)
     if not personal.best.step:
         warnings.append("adapting did not lower your validation loss, so this is the shared model")
-    return {"schema_version": 1, **facts, **about, "warnings": warnings}
+    return {"schema_version": 1, **facts, "warnings": warnings}
 
 
 def _last_run(paths: Paths) -> tuple[RunSpec, Path]:
@@ -76,9 +73,11 @@ def _last_run(paths: Paths) -> tuple[RunSpec, Path]:
     return run, paths.run_dir(run.run_id)
 
 
-def _adapt(run: RunSpec, file: Path, folder: Path, config: NodeConfig) -> Personal:
+def _adapt(
+    run: RunSpec, file: Path, folder: Path, config: NodeConfig, say: Callable[[str], None]
+) -> Personal:
     def show(result: Validation) -> None:
-        click.echo(f"adapting: step {result.step:,}, validation loss {result.loss:.4f}", err=True)
+        say(f"adapting: step {result.step:,}, validation loss {result.loss:.4f}")
 
     torch.set_num_threads(config.compute_threads)
     try:

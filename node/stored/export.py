@@ -1,0 +1,162 @@
+"""Chooses the model that `murmura export` writes. All functions raise NodeError.
+
+They return the facts of `write_export`, and `warnings` for the user.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from murmura.node.control.client import open_control
+from murmura.node.errors import NodeError, NotRunningError
+from murmura.node.export.options import NEWEST_IS_BEST, check_options
+from murmura.node.history.contributions import read_ledger
+from murmura.node.history.model_card import write_credits
+from murmura.node.host.paths import Paths
+from murmura.node.run.last_run import last_run_of
+from murmura.node.stored.runs import StoredRun, amendments_of, stored_runs
+from murmura.protocols.run import RunSpec
+from murmura.protocols.validation import ValidationHistory
+from murmura.swarm.answers.stored import stored_answers
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+
+_SILENCE_S: Final = 60.0
+
+
+def export_current(
+    path: Path, paths: Paths, options: Mapping[str, Any], also: Sequence[Path] = ()
+) -> dict[str, Any]:
+    """Ask the running node, or read a stopped one's checkpoints."""
+    try:
+        with open_control(paths) as client:
+            request = {"path": str(path.absolute()), **options}
+            return dict(client.call_patiently("export", silence_s=_SILENCE_S, **request))
+    except NotRunningError:
+        if options.keys() & {"checkpoint", "consensus"}:  # both need peers
+            raise
+        form, best = ExportOptions.of(options), "best" in options
+        if (facts := export_last_run(path, paths, form, best=best, also=also)) is None:
+            raise
+        facts["warnings"].append("no node is running; exported from the stored checkpoints")
+        return {"schema_version": 1, **facts}
+
+
+def export_last_run(
+    path: Path,
+    paths: Paths,
+    options: ExportOptions = AS_TRAINED,
+    *,
+    best: bool = False,
+    step: int | None = None,
+    also: Sequence[Path] = (),
+) -> dict[str, Any] | None:
+    """Export the node's last run from its checkpoints, or return None if it has none."""
+    last = last_run_of(paths)
+    runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
+    if not any(run.checkpoints or run.best for run in runs):
+        return None
+    return export_runs(path, runs, options, step=step, best=best, final=step is None)
+
+
+def export_file(path: Path, file: Path, state_dir: Path) -> dict[str, Any]:
+    """Export the model that one checkpoint belongs to, by its file or manifest."""
+    stem = file.resolve().with_suffix("")
+    for run in stored_runs(state_dir):
+        alone = replace(run, checkpoints=[], best={}, history=ValidationHistory())
+        for found in (run.checkpoints, run.abandoned, list(run.best.values())):
+            step = next((c.manifest.version for c in found if c.file.with_suffix("") == stem), None)
+            if step is None:
+                continue
+            best = {p: c for p, c in run.best.items() if c in found and p.validation.step == step}
+            if best:
+                return export_runs(path, [replace(alone, best=best)], best=True)
+            return export_runs(path, [replace(alone, checkpoints=found)], step=step)
+    raise NodeError(f"{file} is not an intact checkpoint", "`murmura checkpoints list` shows them")
+
+
+def export_abandoned(
+    path: Path, runs: Sequence[StoredRun], options: ExportOptions, step: int | None
+) -> dict[str, Any]:
+    """Export work that the node has left behind: that of `step`, or the latest."""
+    left = sorted({c.manifest.version for run in runs for c in run.abandoned})
+    if not left:
+        raise NodeError("this node has not left any work behind")
+    if step is not None and step not in left:
+        hint = f"it has these steps: {', '.join(map(str, left))}"
+        raise NodeError(f"this node has left no work behind at step {step}", hint)
+    history = ValidationHistory()  # the stored one is that of the surviving lineage
+    runs = [replace(r, checkpoints=r.abandoned, history=history) for r in runs if r.abandoned]
+    return export_runs(path, runs, options, step=left[-1] if step is None else step, abandoned=True)
+
+
+def export_runs(
+    path: Path,
+    runs: Sequence[StoredRun],
+    options: ExportOptions = AS_TRAINED,
+    *,
+    step: int | None = None,
+    best: bool = False,
+    final: bool = False,
+    abandoned: bool = False,
+) -> dict[str, Any]:
+    """Export from directories of one run, of which the first is this node's."""
+    spec = _only_run(runs)
+    from murmura.node.export.best import export_best  # these load torch
+    from murmura.node.export.checkpoints import export_checkpoints
+
+    runs = [run for run in runs if run.run_id == spec.run_id]
+    found, warnings = [checkpoint for run in runs for checkpoint in run.checkpoints], []
+    histories, folder = [run.history for run in runs], runs[0].folder
+    if diverged := [h.diverged_at for h in histories if h.diverged_at is not None]:
+        warnings.append(
+            f"training diverged at step {min(diverged):,}, so its checkpoints may be poor; start a"
+            " new run with a lower learning rate or with gradient clipping"
+        )
+    if best and spec.teaches_facts:
+        warnings.append(NEWEST_IS_BEST)
+        best = False
+    if best:
+        check_options(spec.mode, ["best"])
+        retained = {part: c for run in reversed(runs) for part, c in run.best.items()}
+        facts = export_best(path, spec, retained, histories, found, options)
+        warnings += facts["warnings"]
+    else:
+        refused = [item for run in runs for item in run.refused]
+        facts = export_checkpoints(
+            path, spec, found, step=step, options=options, final=final, refused=refused
+        )
+        warnings += histories[0].until(facts["step"]).warnings
+    if not (best or diverged) and step is None and facts["step"] < spec.training.steps:
+        warnings.append(
+            f"this is step {facts['step']:,} of {spec.training.steps:,}, not the final model;"
+            " `murmura run` resumes the run or catches up with its peers"
+        )
+    credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
+    is_scored = not (best or abandoned or options.merge == "original")
+    answers = stored_answers(folder, spec, facts["step"]) if is_scored else None
+    warnings += write_credits(path, spec, facts["step"], credited, answers)
+    store = amendments_of(folder, spec.run_id)
+    if store is not None and store.newest().phases != store.active().phases:
+        warnings.append("this model is from before the last amendment, which `murmura run` applies")
+    return facts | {"warnings": warnings}
+
+
+def _only_run(runs: Sequence[StoredRun]) -> RunSpec:
+    stored = {run.run_id for run in runs if run.checkpoints or run.best}
+    # This node's copy of a run wins: it says where the base model is on this machine.
+    specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}
+    if len(specs) != 1:
+        known = ", ".join(sorted(str(run_id)[:8] for run_id in specs)) or "none"
+        raise NodeError(
+            f"there are checkpoints of {len(specs)} runs here: {known}",
+            "choose one with `murmura checkpoints export PATH --run-id ID`",
+        )
+    (spec,) = specs.values()
+    for run in runs:
+        if run.run_id in specs and run.spec and run.spec.phase_id != spec.phase_id:
+            hint = "start the nodes with `murmura run`"
+            raise NodeError(f"{run.folder} is at another amendment of the run", hint)
+    return spec

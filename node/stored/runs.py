@@ -1,0 +1,91 @@
+"""Finds the checkpoints of every run in a state directory. Does not import torch."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from murmura.node.host.paths import KEPT_RUN
+from murmura.node.run.file_places import with_model_folder
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.validation import ValidationHistory
+from murmura.swarm.state.abandoned import abandoned_checkpoints
+from murmura.swarm.state.best_files import BestPart, read_history, scan_best
+from murmura.swarm.state.checkpoint import (
+    FOLDER,
+    WHOLE,
+    Checkpoint,
+    Refused,
+    scan,
+)
+from murmura.swarm.state.start import AMENDMENTS
+
+if TYPE_CHECKING:
+    from murmura.node.amendments.store import Store
+
+
+@dataclass(frozen=True, slots=True)
+class StoredRun:
+    """One run's directory."""
+
+    run_id: RunID
+    folder: Path
+    spec: RunSpec | None
+    checkpoints: list[Checkpoint]
+    refused: list[Refused]
+    best: dict[BestPart, Checkpoint]
+    best_refused: list[Refused]
+    history: ValidationHistory
+    abandoned: list[Checkpoint]
+
+
+def stored_runs(state_dir: Path, also: Sequence[Path] = ()) -> Iterator[StoredRun]:
+    """Yield the runs in a state directory, and then those in others."""
+    distinct = {path.resolve(): path.absolute() for path in (state_dir, *also)}.values()
+    for folder in (run for path in distinct for run in sorted(path.glob("runs/*"))):
+        try:
+            run_id = RunID.from_text(folder.name)
+        except ValueError:
+            continue
+        found, refused = scan(folder / FOLDER, run_id)
+        whole, odd = scan(folder / WHOLE, run_id)
+        best, best_refused = scan_best(folder / FOLDER, run_id)
+        spec, history = _spec(folder, run_id), read_history(folder / FOLDER)
+        yield StoredRun(
+            *(run_id, folder, spec, found + whole, refused + odd, best, best_refused, history),
+            abandoned_checkpoints(folder, run_id),
+        )
+
+
+def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
+    store = amendments_of(folder, run_id)
+    return _original(folder, run_id) if store is None else store.active().run
+
+
+def _original(folder: Path, run_id: RunID) -> RunSpec | None:
+    try:
+        raw = (folder / "run.msgpack").read_bytes()
+        return with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
+    except (OSError, RemoteProtocolError):
+        return None
+
+
+def amendments_of(folder: Path, run_id: RunID) -> Store | None:
+    if not (folder / AMENDMENTS).exists() or (original := _original(folder, run_id)) is None:
+        return None
+    from murmura.node.amendments.store import Store  # loads cryptography
+
+    return Store(folder, original)
+
+
+def state_dir_of(file: Path) -> Path | None:
+    """Return the state directory of a file among a run's checkpoints, or None for any other path."""
+    runs = next((folder for folder in file.resolve().parents if folder.name == "runs"), None)
+    if runs is None or not file.is_file():
+        return None
+    folder = runs / file.resolve().relative_to(runs).parts[0]
+    return runs.parent if (folder / KEPT_RUN).exists() else None
