@@ -51,7 +51,8 @@ from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
 from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
@@ -107,6 +108,7 @@ class MoeMode:
         self._peer: ExpertPeer | None = None
         self._placing: ExpertPlacing | None = None
         self._gossip: GossipPeer | None = None
+        self._learner: Learner | None = None
         self._models: Models | None = None
         self._state: StateService | None = None
         self._initial: InitialState | None = None
@@ -281,7 +283,7 @@ class MoeMode:
             resources.more.append(trunk)
             if self._models is None or self._begun:
                 task = await self._open_task(peer)
-                learner = await trunk.run_own(self._new_learner, task, self._models)
+                learner = await trunk.run_own(self._new_learner, task, self._learner)
                 if self._models is None:
                     resumed = await self._own.resume(learner, trunk)
                     try:
@@ -292,6 +294,7 @@ class MoeMode:
                         return
                 await self._wait_for_experts(peer)
                 self._models = await trunk.run_own(Models, learner, self._spec.averaging())
+                self._learner = learner
             self._gossip = GossipPeer(
                 self._context,
                 Resources(resources.caller, trunk, resources.codec),
@@ -362,12 +365,12 @@ class MoeMode:
     def _averages(self) -> int:
         return self._gossip.core.status.averages if self._gossip is not None else 0
 
-    def _new_learner(self, task: MoeTask, before: Models | None) -> Learner:
+    def _new_learner(self, task: MoeTask, before: Learner | None) -> Learner:
         """Build the learner; one that was started again goes on from its own trunk. On the trunk's thread."""
         batches = task.batches(0, salt=bytes(self._context.me))
         learner = Learner(self._run, task, batches, seed=self._run.seed, device=self._device)
         if before is not None:
-            learner.load(before.learner.hosted.snapshot(), trained=before.learner.trained)
+            learner.load(before.hosted.snapshot(), trained=before.trained)
         return learner
 
     async def _wait_for_experts(self, peer: ExpertPeer) -> None:
@@ -469,7 +472,7 @@ class MoeMode:
         return sum(len(peer.view.alive(grid, now_s)) for grid in self._grids)
 
     def progress(self) -> Progress:
-        learner = self._models.learner if self._models is not None else None
+        learner = self._learner
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
         divergence = (
             self._gossip.divergence.problem if self._gossip is not None else "",
@@ -534,7 +537,7 @@ class MoeMode:
         now_s = trio.current_time()
         core = placing.core
         stats = [expert.stats for expert in peer.server.experts.values()]
-        learner = self._models.learner if self._models is not None else None
+        learner = self._learner
         layers = [mixture.stats for mixture in mixtures(learner.hosted.module)] if learner else []
         return status | {
             "experts_alive": self._alive(peer),

@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from murmura.protocols.invite import invite_from_text as read_invite
     from murmura.protocols.run import RunSpec
     from murmura.swarm.averaging.codecs import BlockCodec
-    from murmura.swarm.collective.method import OuterMethod
     from murmura.swarm.collective.methods import register_method
+    from murmura.swarm.collective.methods.base import OuterMethod
 
 __all__ = [
     "Attachment",
@@ -80,7 +80,7 @@ _WHERE = {
     "Invite": ("murmura.protocols.invite", "Invite"),
     "NodeError": ("murmura.node.errors", "NodeError"),
     "Optimizer": ("murmura.node.script.optimizer", "Optimizer"),
-    "OuterMethod": ("murmura.swarm.collective.method", "OuterMethod"),
+    "OuterMethod": ("murmura.swarm.collective.methods.base", "OuterMethod"),
     "RemoteMixtureOfExperts": ("murmura.node.script.experts", "RemoteMixtureOfExperts"),
     "RunSpec": ("murmura.protocols.run", "RunSpec"),
     "Server": ("murmura.node.script.experts", "Server"),

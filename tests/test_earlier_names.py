@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
 import importlib
 import pkgutil
 import subprocess
 import sys
+from pathlib import Path
 from typing import Final
 
 import pytest
 
-from murmura.protocols.earlier_names import MOVED
+from murmura.protocols.earlier_names import MOVED, RENAMED, present_name
+from murmura.swarm.mode import RunContext
+from tests.swarm.collective.test_replica import born
 
 RELIED_ON: Final = {
     "moe.script": "experts_run",
@@ -68,7 +72,8 @@ def test_what_programs_rely_on_is_where_they_look(module: str) -> None:
 
 @pytest.mark.parametrize("earlier", MOVED)
 def test_a_module_is_the_same_under_its_earlier_name(earlier: str) -> None:
-    assert importlib.import_module(earlier) is importlib.import_module(MOVED[earlier])
+    for prefix in ("", "murmura."):
+        assert importlib.import_module(prefix + earlier) is importlib.import_module(MOVED[earlier])
     assert importlib.import_module(MOVED[earlier]).__name__ == f"murmura.{MOVED[earlier]}"
 
 
@@ -88,15 +93,48 @@ def test_what_never_was_is_not_found() -> None:
 @pytest.mark.parametrize(
     ("owner", "earlier", "present"),
     [
-        ("protocols.pipeline.announcements", "Gossip", "Announcer"),
-        ("protocols.pipeline.calls", "HandedCall", "DirectCall"),
         ("protocols.pipeline.leases:Leases", "deal", "assign"),
         ("protocols.pipeline.view:View", "newcomers", "joiners"),
-        ("swarm.collective.holder:Holder", "difference", "outer_gradient"),
-        ("swarm.collective.holder:Holder", "goes_on", "resume_local"),
         ("swarm.pipeline.second_opinion", "SecondOpinion", "SpotChecker"),
     ],
 )
 def test_a_renamed_object_keeps_its_earlier_name(owner: str, earlier: str, present: str) -> None:
     found = pkgutil.resolve_name(owner)
     assert getattr(found, earlier) is getattr(found, present)
+
+
+@pytest.mark.parametrize("earlier", RENAMED)
+def test_a_renamed_or_moved_object_is_found_in_its_module(earlier):
+    module, present = earlier.partition(":")[0], RENAMED[earlier]
+    present = present if ":" in present else f"{module}:{present}"
+    assert pkgutil.resolve_name(f"murmura.{earlier}") is pkgutil.resolve_name(f"murmura.{present}")
+    assert not hasattr(importlib.import_module(f"murmura.{module}"), "never_there")
+
+
+def test_every_released_module_can_still_be_found():
+    commit = "54ddfb1085ade7f5a90cd7b4e463a830bfd73e4f"
+    listing = subprocess.run(
+        ["git", "ls-tree", "-r", "--name-only", commit, "node", "swarm", "moe", "protocols"],
+        cwd=Path(__file__).parents[1], capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    if listing.returncode:
+        pytest.skip("this checkout lacks the release's commit")
+    paths = [path.removesuffix(".py") for path in listing.stdout.split() if path.endswith(".py")]
+    assert len(paths) > 700
+    root = Path(__file__).parents[1]
+    for path in paths:
+        name = path.removesuffix("/__init__").replace("/", ".")
+        place = root / (present_name(name) or name).replace(".", "/")
+        assert place.with_suffix(".py").is_file() or (place / "__init__.py").is_file(), name
+
+
+def test_a_class_accepts_the_earlier_names_of_arguments_and_attributes():
+    required = ("run", "signer", "verify", "host", "directory", "guard", "rates", "run_key")
+    required += ("founding", "folder", "refuses_work", "rng", "unix_s")
+    context = RunContext(**dict.fromkeys(required), wishes=1, life=2, keeper=3)
+    assert (context.options, context.lifecycle, context.checkpoints) == (1, 2, 3)
+    context = dataclasses.replace(context, life=4)
+    assert (context.wishes, context.life, context.keeper) == (1, 4, 3)
+
+    replica = born()
+    assert (replica.difference, replica.goes_on) == (replica.outer_gradient, replica.resume_local)

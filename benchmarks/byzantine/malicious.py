@@ -19,6 +19,7 @@ from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.codecs import codec_at
 from murmura.swarm.averaging.exchange import Exchange, _hash
 from murmura.swarm.calls import Answer, Incoming
+from murmura.swarm.collective.defences.screening import Screening
 
 Forge: TypeAlias = Callable[[Tensor, Tensor, Node], Tensor]
 """(the attacker's true update, the honest updates as rows, the attacker) -> what it sends."""
@@ -48,8 +49,8 @@ def noise(factor: float) -> Forge:
 
 def one_layer(own: Tensor, honest: Tensor, node: Node) -> Tensor:
     """Spend the length of a whole update on erasing the last matrix."""
-    piece = [piece for piece in node.learner.hosted.layout.pieces if len(piece.shape) > 1][-1]
-    weights, forged = node.holder.outer.parameters[piece.start : piece.end], own.clone()
+    piece = [piece for piece in node.learner.layout.pieces if len(piece.shape) > 1][-1]
+    weights, forged = node.replica.outer.parameters[piece.start : piece.end], own.clone()
     forged[piece.start : piece.end] = weights * (2 * own.norm() / weights.norm())
     return forged
 
@@ -105,7 +106,7 @@ class Conspiracy:
         _wrap(node.averager, "_begin", functools.partial(self._begin, node))
         _wrap(node.averager, "average", functools.partial(self._average, node))
         _wrap(node.peer, "answer", self._status)
-        if screening := node.peer.screening:
+        if isinstance(screening := node.peer.defence, Screening):
             screening._tracks = {}
             _wrap(screening, "_decide", self._decide)
             _wrap(screening, "answer", self._vote)
@@ -122,7 +123,7 @@ class Conspiracy:
     ) -> Any:
         node.learner.idles = self._is_active and not self._attack.trains
         if self._is_active and self._attack.claims:
-            weight = node.holder.spec.averaging.weight_max
+            weight = node.replica.spec.averaging.weight_max
             report = replace(report_of(options["note"]), samples=1 << 50, sample_s=1e-9)
             options["note"] = options["note"] and to_bytes(report)
         return await honest(key, version, vector, weight, **options)
@@ -155,8 +156,8 @@ class Conspiracy:
     async def _vote(self, honest: Any, incoming: Incoming) -> Any:
         if not (self._attack.votes and self._is_active):
             return await honest(incoming)
-        victim = self._honest[0].peer.screening
-        assert victim is not None
+        victim = self._honest[0].peer.defence
+        assert isinstance(victim, Screening)
         accepts = decode_untrusted(Vote, (await victim.answer(incoming)).message).accepts
         names = tuple(member_name(node.me) for node in self._honest)
         return Answer(encode(Vote(not accepts, names)))

@@ -13,6 +13,8 @@ from benchmarks.byzantine.malicious import ATTACKS, Attack, Conspiracy
 from benchmarks.virtual.swarm import Machine, Node, Swarm, simulate
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
+from murmura.swarm.collective.defences.base import Defence
+from murmura.swarm.collective.defences.screening import Screening
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,14 +61,14 @@ async def _train(swarm: Swarm, trial: Trial) -> Outcome:
 
     def machine(number: int) -> Machine:
         def prepare(node: Node) -> None:
-            node.peer.screening = node.peer.screening if trial.defended else None
+            node.peer.defence = node.peer.defence if trial.defended else Defence()
             (conspiracy.watch if number < trial.honest else conspiracy.corrupt)(node)
 
         return Machine(data=trial.texts[number % len(trial.texts)], prepare=prepare)
 
     nodes = await swarm.add({n: machine(n) for n in range(trial.honest + trial.malicious)})
     honest, started_s = nodes[: trial.honest], time.process_time()
-    screenings = [node.peer.screening for node in honest if node.peer.screening]
+    screenings = [n.peer.defence for n in honest if isinstance(n.peer.defence, Screening)]
     names, refused, named = {node.me for node in honest}, set(), set[PeerID]()
     while not all(node.peer.finished or node.peer.divergence.halted for node in honest):
         await trio.sleep(0.05)
@@ -77,7 +79,7 @@ async def _train(swarm: Swarm, trial: Trial) -> Outcome:
     samples = max(sum(node.accepted[name] for name in names) for node in honest)
     pairings = sum(node.peer.core.rounds for node in honest) * (len(honest) - 1)
     return Outcome(
-        loss=max(node.loss for node in {node.holder.base: node for node in honest}.values()),
+        loss=max(node.loss for node in {node.replica.base: node for node in honest}.values()),
         honest_share=samples / (training.steps * training.batch),
         rounds=honest[0].peer.core.rounds,
         rejected=max((screening.rejected for screening in screenings), default=0),

@@ -27,8 +27,9 @@ from murmura.protocols.verification.messages import Commitment, Committed, Revea
 from murmura.protocols.verification.statements import digest, sign
 from murmura.swarm.averaging.butterfly import part_slices
 from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.collective.outer import Fragments, Outer
-from murmura.swarm.collective.verified import Base, LocalSteps
+from murmura.swarm.collective.methods.diloco import Fragments, Outer
+from murmura.swarm.collective.replica.inner import Base
+from murmura.swarm.collective.replica.verified import LocalSteps
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import ClassificationTask
 from murmura.swarm.tensors.wire import bytes_of
@@ -94,7 +95,7 @@ class VerifiedPeers:
         self._judge = self._steps(LocalSteps)
         kind = FlippedSteps if habit == "label_flip" else LocalSteps
         self.members = [self._member(index, kind, lies=index < liars) for index in range(peers)]
-        layout = self._judge.learner.hosted.layout
+        layout = self._judge.learner.layout
         fragments = Fragments(layout, [[piece.name for piece in layout.pieces]])
         self.outer = Outer(self.spec, fragments, self._judge.learner.flat)
         self.rounds = 0

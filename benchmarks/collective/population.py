@@ -17,7 +17,7 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.butterfly import part_slices
 from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means
-from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.collective.methods.diloco import Fragments, Outer
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Task
 

@@ -44,7 +44,7 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
         everybody = [*swarm.nodes, *await swarm.add(dict.fromkeys(range(1, peers), _MACHINE))]
         for kill in range(1, kills + 1):
             step = kill * run.training.steps // (kills + 2)
-            await swarm.until(lambda: _leader(swarm).holder.version >= step)  # noqa: B023
+            await swarm.until(lambda: _leader(swarm).replica.version >= step)  # noqa: B023
             swarm.kill(_leader(swarm))
             everybody += await swarm.add({peers + kill: _MACHINE})
         await swarm.until(lambda: any(node.peer.finished for node in swarm.nodes))
@@ -52,7 +52,7 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
         members = [node for node in everybody if node.peer.core.rounds]
         reserve = [node for node in everybody if node not in members]
         await swarm.finish(swarm.nodes)
-        weights = {node.holder.outer.parameters.numpy().tobytes() for node in swarm.nodes}
+        weights = {node.replica.outer.parameters.numpy().tobytes() for node in swarm.nodes}
         return {
             "peers": peers,
             "peers_that_trained": len(members),
@@ -71,4 +71,4 @@ def under_churn(run: RunSpec, peers: int, kills: int) -> dict[str, Any]:
 
 
 def _leader(swarm: Swarm) -> Node:
-    return max(swarm.nodes, key=lambda node: (node.holder.version, node.peer.core.rounds))
+    return max(swarm.nodes, key=lambda node: (node.replica.version, node.peer.core.rounds))

@@ -14,8 +14,8 @@ from benchmarks.scaling.runs import edited, parsed
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.holder import History
-from murmura.swarm.collective.mode import new_holder
+from murmura.swarm.collective.assembly import choose_parts
+from murmura.swarm.collective.replica.history import History
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 
@@ -40,10 +40,10 @@ def _peak(run_file: str, kind: str) -> float:
     if kind == "inference":
         learner.score(learner.flat, batches(0))
     else:
-        holder = new_holder(learner, run, me)
-        holder.train(0)
+        replica = choose_parts(learner, run, me).replica
+        replica.train(0)
         history = History(1, members=(member_name(me),))
-        holder.apply(0, holder.propose(0, alone=True), history, overlapped=False, last=False)
+        replica.apply(0, replica.propose(0, alone=True), history, overlapped=False, last=False)
     return round((_status_bytes("VmHWM") - before) / len(learner.flat), 1)
 
 

@@ -35,7 +35,8 @@ from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.codecs import CODECS
-from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 
@@ -60,7 +61,8 @@ class Outcome:
 @dataclass(slots=True)
 class _Peer:
     core: AdaptiveCollective
-    holder: Holder
+    learner: Learner
+    replica: Replica
     cost: Cost
     mean: Tensor | None = None
 
@@ -79,7 +81,7 @@ class VirtualSwarm:
             name = PeerID(b"peer%04d" % index)
             core = AdaptiveCollective(name, spec, budget_of(run), rng=random.Random(0), founds=True)
             learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
-            self._peers[name] = _Peer(core, Holder(learner, spec), cost)
+            self._peers[name] = _Peer(core, learner, Replica(learner, spec), cost)
         self._events: list[tuple[float, int, PeerID, CollectiveEvent]] = []
         self._order = itertools.count()
         self._joined: dict[PeerID, tuple[BeginRound, Tensor]] = {}
@@ -103,7 +105,10 @@ class VirtualSwarm:
         peer = self._peers[name]
         match effect:
             case TrainStep(step, StepWork() as work):
-                finite = peer.holder.train_work(step, work).finite
+                finite = peer.learner.train_samples(
+                    work.positions, progress=work.progress, scale=work.lr_scale
+                ).finite
+                peer.learner.trained = step + 1
                 samples, cost = len(work.positions), peer.cost
                 ends_s = now_s + cost.step_s(samples)
                 self._post(
@@ -112,7 +117,7 @@ class VirtualSwarm:
                 )
                 self._outcome.local_steps += 1
             case BeginRound():
-                self._joined[name] = effect, peer.holder.propose(0)
+                self._joined[name] = effect, peer.replica.propose(0)
                 self._post(name, RoundBegun(now_s, 0, finite=True))
                 if peer.core.gathering.peers <= self._joined.keys():
                     self._average(now_s, effect.version)
@@ -140,9 +145,9 @@ class VirtualSwarm:
 
     def _apply(self, now_s: float, peer: _Peer, job: ApplyMean) -> None:
         assert peer.mean is not None
-        holder, curve = peer.holder, self._outcome.curve
+        replica, curve = peer.replica, self._outcome.curve
         history, last = History(job.version, job.lines, plan=job.plan), job.version >= self._steps
-        holder.apply(0, peer.mean, history, overlapped=job.overlapped, last=last, rates=job.rates)
+        replica.apply(0, peer.mean, history, overlapped=job.overlapped, last=last, rates=job.rates)
         is_new = not curve or now_s > curve[-1][0]
         if is_new and job.version * self._points >= (len(curve) + 1) * self._steps:
-            curve.append((now_s, holder.learner.evaluate_on(holder.outer.parameters).loss))
+            curve.append((now_s, peer.learner.evaluate_on(replica.outer.parameters).loss))

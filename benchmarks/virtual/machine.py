@@ -12,7 +12,8 @@ from torch import Tensor
 
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
 
 
 class VirtualThread:

@@ -24,16 +24,16 @@ from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import DIRECT_BYTES_PER_S
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import RunSpec
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.collective.holder import Holder
-from murmura.swarm.collective.mode import averager_options, new_holder, peer_class
-from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
-from murmura.swarm.learner.task import Task, TextTask, open_task
+from murmura.swarm.collective.assembly import choose_parts, open_peer
+from murmura.swarm.collective.hooks import CollectiveHooks
+from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.learner.task import Task, open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources
@@ -61,7 +61,7 @@ class _Accepted(Ledger):
 class Node:
     me: PeerID
     peer: CollectivePeer
-    holder: Holder
+    replica: Replica
     learner: TimedLearner
     averager: Averager
     guard: Guard
@@ -72,7 +72,7 @@ class Node:
 
     @property
     def loss(self) -> float:
-        return self.learner.evaluate_on(self.holder.outer.parameters).loss
+        return self.learner.evaluate_on(self.replica.outer.parameters).loss
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +83,7 @@ class Machine:
     """Its own, in a run with each member's own data."""
     prepare: Callable[[Node], None] = lambda node: None
     """Called before the node starts."""
-    restore: Callable[[Holder], None] | None = None
+    restore: Callable[[Replica], None] | None = None
     """Loads a checkpoint."""
 
 
@@ -130,9 +130,8 @@ class Swarm:
     def _learner(self, number: int, machine: Machine) -> TimedLearner:
         task: Task = self._task(machine.data)
         batches = task.batches(number, salt=b"%d" % number)
-        learner = TimedLearner(self.run, task, batches, seed=self.run.seed)
+        learner = TimedLearner(self.run, task, batches, seed=self.run.seed, quota=task.quota)
         learner.thread, learner.cost = VirtualThread(), machine.cost
-        learner.quota = task.quota if isinstance(task, TextTask) else None
         return learner
 
     async def _live(
@@ -151,28 +150,21 @@ class Swarm:
             contributions=ledger, **shared, **unused,
         )  # fmt: skip
         learner = self._learner(number, machine)
-        holder = new_holder(learner, run, context.me)
-        holder.quota = learner.quota
+        parts = choose_parts(learner, run, context.me)
+        replica = parts.replica
         if machine.restore:
-            machine.restore(holder)
+            machine.restore(replica)
         caller = Caller(host, hello=Hello(run=run.run_id), limits=_LIMITS, **shared)
         resources = Resources(caller, cast("Any", learner.thread), cast("Any", VirtualThread()))
-        averager = Averager(
-            context.me, caller, resources.codec,
-            rng=rng, bandwidth=lambda: DIRECT_BYTES_PER_S, **averager_options(run, holder.outer),
-        )  # fmt: skip
-        caller.on_unreachable = averager.lost
         hooks = CollectiveHooks(
             trained=_ignore, evaluated=_ignore, look=_ignore, left=_ignore,
             averaged=trio.lowlevel.checkpoint, finished=trio.lowlevel.checkpoint,
         )  # fmt: skip
-        peer = peer_class(holder)(
-            context, resources, holder, averager,
-            founds=founds, kept=bool(machine.restore), hooks=hooks,
-        )  # fmt: skip
+        kept = bool(machine.restore)
+        peer = open_peer(context, resources, parts, hooks, founds=founds, kept=kept)
         async with trio.open_nursery() as nursery:
             node = Node(
-                context.me, peer, holder, learner, averager, guard, rates, ledger.totals,
+                context.me, peer, replica, learner, peer.averager, guard, rates, ledger.totals,
                 nursery.cancel_scope,
             )  # fmt: skip
             machine.prepare(node)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.holder import History
+from murmura.swarm.collective.replica.history import History
 
 
 @dataclass(frozen=True, slots=True)

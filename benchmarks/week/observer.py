@@ -17,7 +17,7 @@ from benchmarks.week.volunteer import CONFIG, Volunteer
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.health import GRACE_S
-from murmura.swarm.collective.holder import History
+from murmura.swarm.collective.replica.history import History
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class Observer:
         while True:
             await trio.sleep(LOOK_S)
             for volunteer in self._volunteers:
-                if volunteer.holder is not None:
+                if volunteer.replica is not None:
                     seen = self._seen.setdefault(volunteer, _Seen())
                     self._check_resumed(volunteer, seen)
                     self._check_status(volunteer, seen)
@@ -117,7 +117,7 @@ class Observer:
     def _check_reports(self) -> None:
         for loss in list(self._unreported):
             at_s, volunteer, lifecycle, version, steps = loss
-            rows = volunteer.mode.detail().get("abandoned", ()) if volunteer.holder else ()
+            rows = volunteer.mode.detail().get("abandoned", ()) if volunteer.replica else ()
             if any(row["step"] == version and row["checkpoint"] for row in rows):
                 self.note("reported_losses", f"{volunteer}: {steps} steps")
             elif trio.current_time() < at_s + _REPORT_S:
@@ -147,13 +147,13 @@ class Observer:
             self.note("refused_by_the_loss_test", str(furthest))
             return
         for volunteer in group:
-            holder, progress = volunteer.holder, volunteer.mode.progress()
-            assert holder is not None
+            replica, progress = volunteer.replica, volunteer.mode.progress()
+            assert replica is not None
             if volunteer.version >= least or progress.role == "standby":
                 continue
-            line, lineages = holder.histories[0].lines[0], volunteer.world.lineages
-            holders = (other.me for other in group if other.version >= least)
-            is_known = any(lineages.has_member(line, peer) for peer in holders)
+            line, lineages = replica.histories[0].lines[0], volunteer.world.lineages
+            replicas = (other.me for other in group if other.version >= least)
+            is_known = any(lineages.has_member(line, peer) for peer in replicas)
             if furthest.version >= least and not is_known:
                 self.note("strangers_not_followed", f"{volunteer} does not know {furthest}")
             else:
@@ -163,7 +163,7 @@ class Observer:
     def _connected(self) -> list[list[Volunteer]]:
         """Return the sides of the partition. Members at different amendments do not count yet."""
         sides: list[list[Volunteer]] = []
-        for volunteer in filter(lambda each: each.holder is not None, self._volunteers):
+        for volunteer in filter(lambda each: each.replica is not None, self._volunteers):
             link = volunteer.world.network.link
             side = next((s for s in sides if not link(s[0].me, volunteer.me).cut), None)
             if side is None:
@@ -197,10 +197,10 @@ class Observer:
     # --- the end ---
 
     def have_one_model(self) -> bool:
-        holders = [volunteer.holder for volunteer in self._volunteers]
+        replicas = [volunteer.replica for volunteer in self._volunteers]
         return all(
             one and other and torch.equal(one.outer.parameters, other.outer.parameters)
-            for one, other in itertools.pairwise(holders)
+            for one, other in itertools.pairwise(replicas)
         )
 
 

@@ -31,10 +31,12 @@ from murmura.protocols.records import Statement
 from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.learner.learner import Learner, TrainedBatch
-from murmura.swarm.learner.task import Batches, Evaluation, Task, TextTask
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.learner.task import Batches, Evaluation, Task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.resources import Resources
@@ -87,15 +89,15 @@ class Volunteer:
         return "abcdefgh"[self.number]
 
     @property
-    def holder(self) -> Holder | None:
+    def replica(self) -> Replica | None:
         return self.mode._model if self.is_online else None
 
     @property
     def version(self) -> int:
         """The step of its outer state."""
-        if (holder := self.holder) is None:
+        if (replica := self.replica) is None:
             return 0
-        return min(max(holder.version, self.run.first_step), self.run.training.steps)
+        return min(max(replica.version, self.run.first_step), self.run.training.steps)
 
     def start(self) -> None:
         world, self.lives, self.is_online = self.world, self.lives + 1, True
@@ -179,17 +181,14 @@ class _Mode(CollectiveMode):
         super().__init__(context)
         self._volunteer = volunteer
 
-    def _build_learner(
-        self, task: Task, batches: Batches, seed: int, *_: Any, **__: Any
-    ) -> Learner:
-        learner = _Learner(self._run, task, batches, seed=seed)
+    def _build_learner(self, task: Task, batches: Batches, *_: Any) -> Learner:
+        learner = _Learner(self._run, task, batches, seed=self._seed, quota=task.quota)
         learner.thread, learner.cost = self._volunteer._compute, self._volunteer.cost
-        learner.quota = task.quota if isinstance(task, TextTask) else None
         return learner
 
-    async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
-        holder, volunteer = await super()._open_model(task, batches, resources), self._volunteer
-        apply, adopt = holder.apply, holder.adopt
+    async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
+        replica, volunteer = await super()._open_model(learner, resources), self._volunteer
+        apply, adopt = replica.apply, replica.adopt
 
         def applying(fragment: int, mean: Any, history: History, **options: Any) -> None:
             apply(fragment, mean, history, **options)
@@ -197,13 +196,13 @@ class _Mode(CollectiveMode):
                 volunteer.world.lineages.add(history)
 
         def adopting(fragment: int, state: Any, history: History, **options: Any) -> None:
-            version, old = holder.version, holder.histories[fragment]
+            version, old = replica.version, replica.histories[fragment]
             adopt(fragment, state, history, **options)
             if fragment == 0:
                 volunteer.adopted(volunteer, version, old, history)
 
-        vars(holder).update(apply=applying, adopt=adopting)
-        return holder
+        vars(replica).update(apply=applying, adopt=adopting)
+        return replica
 
     def _trained(self, trained: TrainedBatch) -> None:
         super()._trained(trained)

@@ -146,7 +146,8 @@ def attach(
         learner = trained.learner_in(_run_of(swarm))
         learner.trained = steps_done
         check_strategy(strategy, swarm.run)
-        if trained.statistics and getattr(swarm.run.table, "method", "diloco") != "diloco":
+        traits = getattr(swarm.run.table, "traits", None)
+        if trained.statistics and traits and not traits.averages_statistics:
             raise ConfigError("average_statistics requires the outer method `diloco`")
         monitor = ConsistencyMonitor(UnsharedState(model, optimizer, learner.named_parameters()))
         _leave_former(swarm)

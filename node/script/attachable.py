@@ -11,7 +11,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.script.optimizer import MODES
 from murmura.protocols.run import RunSpec, ScriptModelSpec
 from murmura.swarm.hosting.torch_state import closure_problem, name_of
-from murmura.swarm.script.attached import AttachedLearner
+from murmura.swarm.script.attached import AttachedLearner, model_spec, named_parameters
 from murmura.swarm.script.identity import (
     Named,
     attached_spec,
@@ -19,7 +19,6 @@ from murmura.swarm.script.identity import (
     running_statistics,
     trained_and_frozen,
 )
-from murmura.swarm.script.thread import model_spec, named_parameters
 
 _SHARDED: Final = {
     "FullyShardedDataParallel": "FSDP",

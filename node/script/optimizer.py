@@ -33,17 +33,14 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.script import ScriptGossipMode
 from murmura.swarm.hosting.torch_state import closure_problem, name_of
 from murmura.swarm.mode import Mode, RunContext
-from murmura.swarm.script.attached import ScriptLearner
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.thread import (
-    WITHOUT_END,
-    GroupStatus,
-    NetworkEndedError,
-    ScriptThread,
-    VectorLearner,
+from murmura.swarm.script.attached import (
+    AttachedLearner,
+    ScriptLearner,
     model_spec,
     named_parameters,
 )
+from murmura.swarm.script.consistency import ConsistencyMonitor
+from murmura.swarm.script.thread import WITHOUT_END, GroupStatus, NetworkEndedError, ScriptThread
 from murmura.swarm.script.unshared import UnsharedState
 
 log = logging.getLogger(__name__)
@@ -66,7 +63,7 @@ class ScriptMode(Mode, Protocol):
 
 
 _MakeMode: TypeAlias = Callable[
-    [RunContext, VectorLearner, ScriptThread, ConsistencyMonitor | None], ScriptMode
+    [RunContext, AttachedLearner, ScriptThread, ConsistencyMonitor | None], ScriptMode
 ]
 MODES: Final[dict[str, _MakeMode]] = {
     "gossip": ScriptGossipMode,

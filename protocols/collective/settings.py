@@ -6,18 +6,17 @@ from dataclasses import dataclass, fields
 from typing import Annotated, ClassVar, Final, Literal
 
 from murmura.protocols.averaging.settings import AveragingSpec
+from murmura.protocols.collective.exclusions import refuse_excluded
 from murmura.protocols.collective.recipe import RECIPES, Budget
-from murmura.protocols.run import ExamplesSpec, RunSpec, ScriptDataSpec
+from murmura.protocols.collective.traits import PLUG_IN, TRAITS, MethodTraits
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.learning import check_learns
 from murmura.protocols.schema import Fraction, Range, SchemaError, Size
 
 FRAGMENTS_MAX: Final = 256
 _SAMPLES_MAX: Final = 1 << 48
 _SLOPES_MAX: Final = 1024
-_ADAPTED: Final = (
-    *("local_steps", "outer_rate", "outer_momentum", "fragments"),
-    *("overlap_steps", "overlap_steps_max", "mixing", "early_share"),
-)
+_ADAPTED: Final = ("local_steps", "outer_rate", "outer_momentum", "mixing", "early_share")
 VERIFIED_STEPS_MAX: Final = 10
 """The most local steps in a verified run. Different CPUs drift apart by 3e-6 in ten steps, and by
 1e-3 in a hundred, which could not be told from a false update.
@@ -89,6 +88,7 @@ class CollectiveSpec:
     do not apply."""
 
     def __post_init__(self) -> None:
+        refuse_excluded(self._features())
         for item in fields(self):
             if self.recipe and item.name in _ADAPTED and getattr(self, item.name) != item.default:
                 raise SchemaError(item.name, "is chosen by the recipe: remove one of the two keys")
@@ -117,9 +117,14 @@ class CollectiveSpec:
         return max(self.overlap_steps, self.overlap_steps_max)
 
     @property
+    def traits(self) -> MethodTraits:
+        """The properties of the outer method."""
+        return TRAITS.get(self.method, PLUG_IN)
+
+    @property
     def is_zeroth_order(self) -> bool:
-        """Whether peers train with forward passes only, and all-gather the slopes that they measure."""
-        return self.method == "one_byte"
+        """Whether peers train with forward passes only."""
+        return not self.traits.needs_gradients
 
     @property
     def averaging(self) -> AveragingSpec:
@@ -146,64 +151,38 @@ class CollectiveSpec:
                 "model.norm",
                 "has running statistics, which are not averaged: a run of mode collective has none",
             )
-        if self.is_zeroth_order:
-            self._check_zeroth_order(run)
-        if self.recipe and run.has_own_data:
-            raise SchemaError(
-                "collective.recipe",
-                "members cannot share the work on their own data: remove this key",
-            )
-        if self.recipe and not isinstance(run.data, ExamplesSpec | ScriptDataSpec):
-            raise SchemaError("collective.recipe", "needs the data kind that `murmura new` writes")
+        own = {name: f"collective.{key}" for name, key in self._features().items()}
+        kind = run.data.kind if run.data.kind in ("examples", "own", "script") else "unordered"
+        verified = {"verified": "security.verify"} if run.security.verify else {}
+        refuse_excluded(own | verified | {kind: "data.kind"})
+        self._check_limits(run)
+
+    def _features(self) -> dict[str, str]:
+        """Return the features of `exclusions` that this table turns on, with their keys."""
+        overlap = "overlap_steps" if self.overlap_steps else "overlap_steps_max"
+        features = (
+            ("recipe", "recipe", self.recipe),
+            ("fragments", "fragments", self.fragments > 1),
+            ("overlap", overlap, self.tau_max),
+            ("one_byte" if self.is_zeroth_order else "method", "method", self.method != "diloco"),
+            ("codec", "codec", self.codec != "float32"),
+            ("mean", "aggregate", self.aggregate != "clip"),
+        )
+        return {name: key for name, key, is_on in features if is_on}
+
+    def _check_limits(self, run: RunSpec) -> None:
         if self.recipe and budget_of(run).samples > _SAMPLES_MAX:
             raise SchemaError(
                 "training.steps",
                 "must be finite in a run with a recipe; a script passes `total_steps` to `attach`",
             )
-        if run.security.verify:
-            self._check_verified(run)
-
-    def _check_zeroth_order(self, run: RunSpec) -> None:
-        if isinstance(run.data, ScriptDataSpec):
+        if self.is_zeroth_order and self.local_steps > _SLOPES_MAX:
             raise SchemaError(
-                "collective.method",
-                "one_byte replaces the backward pass and the optimizer, which a script runs itself:"
-                " use a run file, or the method lion",
+                "collective.local_steps", f"must be at most {_SLOPES_MAX} with one_byte"
             )
-        for name in ("recipe", "fragments", "overlap_steps", "overlap_steps_max"):
-            if getattr(self, name) != getattr(CollectiveSpec(), name):
-                raise SchemaError(
-                    f"collective.{name}",
-                    "cannot be used with one_byte, whose rounds have a fixed length and need the"
-                    " whole, current model: remove this key",
-                )
-        for name, value, limit in (
-            ("collective.local_steps", self.local_steps, _SLOPES_MAX),
-            ("optimizer.lr", max(run.optimizer.lr, run.optimizer.lr_min), 1),
-        ):
-            if value > limit:
-                raise SchemaError(name, f"must be at most {limit} with one_byte")
-
-    def _check_verified(self, run: RunSpec) -> None:
-        """Refuse what members could not recompute, or could not verify."""
-        if isinstance(run.data, ScriptDataSpec):
-            raise SchemaError(
-                "security.verify", "other members cannot recompute updates on a script's data"
-            )
-        if self.recipe:
-            raise SchemaError(
-                "collective.recipe", "a verified run cannot share its work: remove this key"
-            )
-        for name, found, needed in (
-            ("fragments", self.fragments, 1),
-            ("overlap_steps", self.tau_max, 0),
-            ("method", self.method, "diloco"),
-            ("codec", self.codec, "float32"),
-            ("aggregate", self.aggregate, "clip"),
-        ):
-            if found != needed:
-                raise SchemaError(f"collective.{name}", f"must be {needed!r} in a verified run")
-        if self.local_steps > VERIFIED_STEPS_MAX:
+        if self.is_zeroth_order and max(run.optimizer.lr, run.optimizer.lr_min) > 1:
+            raise SchemaError("optimizer.lr", "must be at most 1 with one_byte")
+        if run.security.verify and self.local_steps > VERIFIED_STEPS_MAX:
             raise SchemaError(
                 "collective.local_steps", f"must be at most {VERIFIED_STEPS_MAX} in a verified run"
             )

@@ -126,10 +126,6 @@ class RunSpec(_Common):
                 f"must be collective or gossip for members' own data: a {self.mode} run sends"
                 " tokens or activations to other members",
             )
-        if self.security.verify:
-            raise SchemaError(
-                "security.verify", "peers cannot recompute an update on another member's own data"
-            )
 
     def _check_start(self, start: StartSpec) -> None:
         if not getattr(self.table, "CAN_START", False):

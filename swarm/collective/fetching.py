@@ -11,15 +11,17 @@ from torch import Tensor
 from murmura.protocols.collective.ancestry import Ancestry
 from murmura.protocols.collective.collective import LAST_ROUNDS_MAX
 from murmura.protocols.collective.events import FetchState, StateFailed, StateFetched
+from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.planner import check_plan_untrusted
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.holder import History, Holder, history_untrusted, member_name
-from murmura.swarm.collective.info import OUTER
+from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.lineage import Lineage
 from murmura.swarm.collective.replay import Replay
-from murmura.swarm.collective.screening import Screening
+from murmura.swarm.collective.replica import OUTER
+from murmura.swarm.collective.replica.history import History, history_untrusted
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.snapshot import expected_specs
@@ -39,12 +41,12 @@ class Fetched:
     ancestry: Ancestry | None = None
     """Its donor's. None for the later fragments, and from an earlier release."""
 
-    def joined(self, holder: Holder, me: PeerID) -> tuple[Ancestry, int | None]:
+    def joined(self, replica: Replica, me: PeerID) -> tuple[Ancestry, int | None]:
         """Return our ancestry once this first fragment is adopted, and where it parts from ours.
 
         The latter is None if it descends from our state, as far as that can be told.
         """
-        ours, before, history = holder.ancestry, holder.histories[0], self.history
+        ours, before, history = replica.ancestry, replica.histories[0], self.history
         parted_at: int | None = before.version
         if before.lines[0] not in history.lines and self.ancestry:
             parted_at = ours.parted_at(self.ancestry, member_name(me))
@@ -67,18 +69,18 @@ class Fetcher:
         self,
         context: RunContext,
         resources: Resources,
-        holder: Holder,
+        replica: Replica,
         *,
         lineage: Lineage,
         replay: Replay | None,
         outer_lock: trio.Lock,
     ) -> None:
         self._context, self._caller, self._codec = context, resources.caller, resources.codec
-        self._holder, self._lineage, self._replay = holder, lineage, replay
+        self._replica, self._lineage, self._replay = replica, lineage, replay
         self._outer_lock = outer_lock
         self._specs = [
-            expected_specs(holder.state(fragment, copy=False)[1])
-            for fragment in range(len(holder.fragments))
+            expected_specs(replica.state(fragment, copy=False)[1])
+            for fragment in range(len(replica.fragments))
         ]
         self.fetched: dict[int, Fetched] = {}
         """By fragment."""
@@ -86,7 +88,7 @@ class Fetcher:
         """The fragments of a contested model that has passed, until the core asks for them."""
 
     async def fetch(
-        self, wanted: FetchState, screening: Screening | None, *, is_new: bool
+        self, wanted: FetchState, defence: Defence, *, is_new: bool
     ) -> StateFetched | StateFailed:
         """Fetch a state into `fetched`.
 
@@ -95,12 +97,12 @@ class Fetcher:
         """
         peer, fragment = wanted.peer, wanted.fragment
         try:
-            if wanted.contest and screening:
-                state = await self._contested(wanted, screening)
+            if wanted.contest:
+                state = await self._contested(wanted, defence)
             else:
                 self._tested.clear()
                 state = await self._download(wanted, is_new=is_new)
-                if screening and not is_new and not await screening.admits(wanted, state.tensors):
+                if not is_new and not await defence.admits(wanted, state.tensors):
                     state = None
         except (FetchError, RemoteProtocolError) as error:
             log.warning("outer state not fetched: peer=%s reason=%s", peer, error)
@@ -115,7 +117,7 @@ class Fetcher:
             now_s, fragment, peer, history.version, history.lines, has_ours, history.plan
         )
 
-    async def _contested(self, wanted: FetchState, screening: Screening) -> Fetched | None:
+    async def _contested(self, wanted: FetchState, defence: Defence) -> Fetched | None:
         """Test the whole model, because fragments of two lineages do not work together."""
         state = self._tested.pop(wanted.fragment, None)
         if state is not None and wanted.line in state.history.lines:
@@ -126,7 +128,7 @@ class Fetcher:
             for fragment in range(len(self._specs))
         ]
         version = max(state.history.version for state in states)
-        if not await screening.prefers(wanted.contest, [each.tensors for each in states], version):
+        if not await defence.prefers(wanted.contest, [each.tensors for each in states], version):
             log.info(
                 "a member's model is not adopted, by its loss: peer=%s step=%d",
                 wanted.peer,
@@ -140,7 +142,7 @@ class Fetcher:
         """Raises FetchError and RemoteProtocolError."""
         run, peer = self._context.run, wanted.peer
         # Other library versions may initialize differently, so a new peer downloads if it can.
-        may_replay = not wanted.repairs and (not is_new or self._holder.spec.is_zeroth_order)
+        may_replay = not wanted.repairs and (not is_new or self._replica.traits.gathers)
         replayed = await self._replayed(wanted) if may_replay else None
         tensors, history = replayed or await self._snapshot(wanted)
         with self._caller.guard.blaming(peer):
@@ -155,8 +157,8 @@ class Fetcher:
         if self._replay is None:
             return None
         async with self._outer_lock:
-            ours = self._holder.histories[wanted.fragment]
-            copied = await self._codec.run_own(self._holder.outer_copy)
+            ours = self._replica.histories[wanted.fragment]
+            copied = await self._codec.run_own(self._replica.outer.shared_copy)
         return await self._replay.catch_up(wanted, ours, copied)
 
     async def _snapshot(self, wanted: FetchState) -> tuple[dict[str, Tensor], History]:

@@ -11,6 +11,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import ScheduleSpec
 from murmura.swarm.collective.load import best_method, load, scaling
 from murmura.swarm.collective.methods import check_installed
+from murmura.swarm.collective.replica import OUTER, OWN
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
@@ -18,10 +19,6 @@ from murmura.swarm.whole_model.info import check_data, check_node_options
 from murmura.swarm.whole_model.own_note import own_note
 
 MODE: Final = "collective"
-OUTER: Final = "outer"
-"""The checkpoint part with the whole outer state. Members fetch its fragments, `outer/0` and so on."""
-OWN: Final = "own"
-"""The checkpoint part with the local model. It is never sent."""
 
 
 def _check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
@@ -32,9 +29,9 @@ def _check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 def _unused_settings(run: RunSpec) -> UnusedSettings:
     spec = run.settings(CollectiveSpec)
     with_method = f'with method = "{spec.method}"'
-    if spec.method in ("lion", "one_byte"):
-        yield "collective", ("codec", "aggregate", "outer_rate", "outer_momentum"), with_method
-    if spec.is_zeroth_order:
+    if spec.traits.unused_keys:
+        yield "collective", spec.traits.unused_keys, with_method
+    if not spec.traits.needs_gradients:
         schedule = {item.name for item in dataclasses.fields(ScheduleSpec)} - {"clip_norm"}
         keys = (item.name for item in dataclasses.fields(run.optimizer))
         yield "optimizer", tuple(key for key in keys if key not in schedule), with_method

@@ -11,7 +11,7 @@ from murmura.protocols.collective.plan import to_bytes
 from murmura.protocols.collective.planner import exceeds, resumed_plan
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.collective.holder import History
+from murmura.swarm.collective.replica.history import History
 
 
 def fitted(history: History, run: RunSpec) -> History:

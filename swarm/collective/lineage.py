@@ -30,7 +30,7 @@ from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.collective.holder import Holder
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
@@ -58,14 +58,14 @@ class Lineage:
         self,
         context: RunContext,
         resources: Resources,
-        holder: Holder,
+        replica: Replica,
         core: Collective,
         *,
         feed: Callable[[CollectiveEvent], None],
         suspended: Callable[[], Collection[PeerID]],
     ) -> None:
         self._me, self._caller = context.me, resources.caller
-        self._holder, self._core = holder, core
+        self._replica, self._core = replica, core
         self._feed, self._suspended = feed, suspended
         self._rng = random.Random(context.me)
         self._checksums: deque[Checksum] = deque(maxlen=_CHECKSUMS_KEPT)
@@ -77,7 +77,7 @@ class Lineage:
         request: Request = decode_untrusted(cast("Any", Request), incoming.message)
         match request:
             case AncestryWanted():
-                return Answer(encode(self._holder.ancestry))
+                return Answer(encode(self._replica.ancestry))
             case Further():
                 return Answer(encode(StanceTaken(self._stance_on(incoming.peer))))
             case Checksum(fragment, line, value):
@@ -129,12 +129,12 @@ class Lineage:
 
     def checksum(self, fragment: int) -> Checksum:
         """Read a fragment's outer parameters, which must not change meanwhile. In a thread."""
-        holder, value = self._holder, 0
-        for span in holder.fragments.spans(fragment):
-            block = holder.fragments.read(holder.outer.parameters, fragment, span)
+        replica, value = self._replica, 0
+        for span in replica.fragments.spans(fragment):
+            block = replica.fragments.read(replica.outer.parameters, fragment, span)
             value = zlib.crc32(bytes_of(block), value)
             advance()
-        return Checksum(fragment, holder.histories[fragment].lines[0], value)
+        return Checksum(fragment, replica.histories[fragment].lines[0], value)
 
     def compare(self, checksum: Checksum) -> None:
         """Compare our checksum with those of the members."""
@@ -148,7 +148,7 @@ class Lineage:
 
     def _compare_soon(self, checksum: Checksum) -> None:
         self._uncompared.setdefault(checksum.fragment, checksum)
-        if checksum.line == self._holder.histories[checksum.fragment].lines[0]:
+        if checksum.line == self._replica.histories[checksum.fragment].lines[0]:
             self._uncompared[checksum.fragment] = checksum
         self._is_due.set()
 

@@ -17,9 +17,6 @@ _BYTES_PER_PARAMETER: Final = {
     "float32": (4.0, 4.0), "float16": (2.0, 2.0), "bfloat16": (2.0, 2.0), "int8": (1.0, 1.0), "e3m0": (0.5, 1.0),
 }  # fmt: skip
 """By codec: for a proposal sent to the shard's owner, and for the mean sent back."""
-_SIGN_BYTES: Final = 1 / 8 + 2 / 256
-_EFFICIENCY: Final = {"diloco": 1.0, "lion": 0.99}
-"""Sample efficiency by method, without tuning (`benchmarks.methods`)."""
 _GAIN_MIN: Final = 1.1
 """Lion was measured on one small model, so it replaces the default only above this gain."""
 _ROUND_HOPS: Final = 9
@@ -29,11 +26,9 @@ _ROUND_HOPS: Final = 9
 def round_bytes(run: RunSpec, nodes: int) -> float:
     """Return what each node uploads to average the whole model once."""
     spec = run.settings(CollectiveSpec)
-    if spec.is_zeroth_order:
+    if spec.traits.gathers:
         return spec.local_steps * (nodes - 1)
-    per_parameter = (
-        2 * _SIGN_BYTES if spec.method == "lion" else sum(_BYTES_PER_PARAMETER[spec.codec])
-    )
+    per_parameter = spec.traits.bytes_per_parameter or sum(_BYTES_PER_PARAMETER[spec.codec])
     return trained_numbers(run) * per_parameter * (nodes - 1) / nodes
 
 
@@ -63,7 +58,7 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
     if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
         active, setup = 1, alone
     rate = sum(setup.targets) / setup.round_s
-    efficiency = _EFFICIENCY.get(run.settings(CollectiveSpec).method, 1.0) if active > 1 else 1.0
+    efficiency = run.settings(CollectiveSpec).traits.efficiency if active > 1 else 1.0
     return Scaling(
         nodes=nodes,
         active_nodes=active,
@@ -83,7 +78,7 @@ def best_method(run: RunSpec, nodes: int, machine: Machine) -> MethodChoice:
     """
     forecasts = {
         method: scaling(replace(run, table=replace(run.table, method=method)), nodes, machine)
-        for method in _EFFICIENCY
+        for method in ("diloco", "lion")
     }
     default, lion = forecasts["diloco"], forecasts["lion"]
     unlimited = scaling(run, nodes, replace(machine, upload_bytes_s=math.inf))

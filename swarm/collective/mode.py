@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import functools
 import logging
-import random
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -25,30 +24,25 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
-from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
-from murmura.swarm.averaging.all_reduce import Averager
-from murmura.swarm.collective.adaptive import AdaptivePeer
-from murmura.swarm.collective.holder import History, Holder
-from murmura.swarm.collective.info import MODE, OUTER, OWN
+from murmura.swarm.collective.assembly import Parts, choose_parts, open_peer
+from murmura.swarm.collective.hooks import CollectiveHooks
+from murmura.swarm.collective.info import MODE
 from murmura.swarm.collective.length import fitted
-from murmura.swarm.collective.method import OuterMethod
-from murmura.swarm.collective.one_byte_holder import OneByteHolder
-from murmura.swarm.collective.own_data import OwnDataPeer
-from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
-from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
+from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.collective.replica import OUTER, OWN
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.learner import Learner, TrainedBatch
-from murmura.swarm.learner.task import Batches, Task
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.abandoned import Abandoned
 from murmura.swarm.state.checkpoint import latest_first
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.verification.verifier import Verifier
 from murmura.swarm.whole_model.mode import WholeModelMode
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote, own_note
@@ -68,7 +62,7 @@ _SPLIT: Final = (
 _COMPLETE: Final = "nothing: all steps are trained; `murmura export PATH` writes the model"
 
 
-class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
+class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
     """One collective run on this node."""
 
     name = MODE
@@ -79,47 +73,33 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     def __init__(self, context: RunContext) -> None:
         super().__init__(context)
         self._spec = context.run.settings(CollectiveSpec)
+        self._parts: Parts | None = None
         self._steps_trained = 0
         self._abandoned: set[Abandoned] = set()
         """What this process has left behind."""
         self._own: OwnModel | None = None
         """Checkpoints of the local model, with its steps since the last round. None if unusable."""
 
-    async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Holder:
-        """Build the model from the run's seed, and load a checkpoint if there is one."""
-        compute = resources.compute
-        if self._run.security.verify:
-            log.warning("a verified run trains on the CPU only, so that others can recompute it")
-
-        def build() -> Holder:
-            # Verified work is recomputed by others, and devices differ in rounding.
-            device = "cpu" if self._run.security.verify else compute.device
-            spare_bytes = None if self._run.security.verify else compute.spare_bytes
-            learner = self._build_learner(task, batches, self._run.seed, device, spare_bytes)
-            if self._run.security.verify:
-                return VerifiedHolder(learner, self._spec, self._run, task, self._context.me)
-            return new_holder(
-                learner, self._run, self._context.me, self._context.folder, spare_bytes
-            )
-
-        holder = await compute.run_own(build)
-        if (quota := holder.learner.quota) is not None:
-            holder.quota, holder.learner.anchor = quota, holder.outer.parameters
-        resumed = self._kept = await self._resume(holder, resources)
+    async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
+        context, compute = self._context, resources.compute
+        self._parts = parts = await compute.run_own(
+            choose_parts, learner, self._run, context.me, context.folder, compute.spare_bytes
+        )
+        replica = parts.replica
+        resumed = self._kept = await self._resume(replica, resources)
 
         def load(tensors: Mapping[str, Tensor], step: int) -> None:
-            holder.load(tensors, [History() for _ in holder.histories])
-            holder.step = step
+            replica.load(tensors, [History() for _ in replica.histories])
+            replica.step = step
 
-        await self._begin_from_start(resources, holder.live, load, wanted=not resumed)
-        # Nobody could recompute a verified run's local model, and a zeroth-order run has none.
-        if not (isinstance(holder, VerifiedHolder) or self._spec.is_zeroth_order):
-            await self._resume_own(holder, resources)
+        await self._begin_from_start(resources, replica.live, load, wanted=not resumed)
+        if replica.inner.keeps_progress:
+            await self._resume_own(replica, resources)
         if self._run.continues:
-            holder.histories = [fitted(history, self._run) for history in holder.histories]
-        return holder
+            replica.histories = [fitted(history, self._run) for history in replica.histories]
+        return replica
 
-    async def _resume_own(self, holder: Holder, resources: Resources) -> None:
+    async def _resume_own(self, replica: Replica, resources: Resources) -> None:
         """Load the local model that belongs to the loaded outer state, if there is one."""
         context, training = self._context, self._run.training
         self._own = OwnModel(
@@ -128,26 +108,28 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             steps=training.steps,
             unix_s=context.unix_s,
             amended=self._run.continues,
-            extra=holder.outer.private(),
+            extra=replica.outer.private(),
         )
         # Before its first round, a peer's outer parameters are those that the amendment names.
-        start = 0 if holder.version else self._run.first_step
-        if await self._own.resume(holder.learner, resources.compute, base=holder.base, since=start):
-            schedule = Schedule(len(holder.fragments), self._spec.local_steps, training.steps)
-            loaded, averaged_at = self._own.loaded, holder.step
+        start = 0 if replica.version else self._run.first_step
+        if await self._own.resume(
+            replica.learner, resources.compute, base=replica.base, since=start
+        ):
+            schedule = Schedule(len(replica.fragments), self._spec.local_steps, training.steps)
+            loaded, averaged_at = self._own.loaded, replica.step
             await resources.compute.run_own(
-                functools.partial(holder.resume_local, schedule, start, settled=loaded.settled)
+                functools.partial(replica.resume_local, schedule, start, settled=loaded.settled)
             )
-            holder.step = max(holder.step, averaged_at)
+            replica.step = max(replica.step, averaged_at)
             self._kept, self._stored_phase = True, loaded.phase
         self._own.new_epoch()
 
-    def _open_peer(self, resources: Resources, model: Holder, *, founds: bool) -> CollectivePeer:
-        return peer_class(model)(
+    def _open_peer(self, resources: Resources, model: Replica, *, founds: bool) -> CollectivePeer:
+        assert self._parts is not None
+        return open_peer(
             self._context,
             resources,
-            model,
-            self._averager(resources, model),
+            self._parts,
             founds=founds,
             kept=self._kept,
             hooks=CollectiveHooks(
@@ -168,62 +150,15 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             has_data=self._has_data,
         )
 
-    def _result(self, model: Holder) -> tuple[str, Tensor]:
+    def _result(self, model: Replica) -> tuple[str, Tensor]:
         return model.base.hex(), model.outer.parameters
-
-    def _averager(self, resources: Resources, model: Holder) -> Averager:
-        averager = Averager(
-            self._context.me,
-            resources.caller,
-            resources.codec,
-            committer=self._verifier(resources, model)
-            if isinstance(model, VerifiedHolder)
-            else None,
-            rng=random.Random(self._context.rng.getrandbits(64)),
-            look=self._presence.look_now,
-            bandwidth=self._bandwidth,
-            **averager_options(self._run, model.outer),
-        )
-        resources.caller.on_unreachable = averager.lost
-        return averager
-
-    def _verifier(self, resources: Resources, model: VerifiedHolder) -> Verifier:
-        context, security = self._context, self._run.security
-        return Verifier(
-            self._run.phase_id,
-            context.signer,
-            context.verify,
-            resources.caller,
-            resources.codec,
-            signed=context.folder / "signed",
-            validators=security.validators,
-            steps_min=self._steps_min,
-            steps_max=ROUNDS_MAX * self._spec.local_steps,
-            submitted=model.submitted,
-            recompute=functools.partial(recompute, model, resources.compute),
-            proven=context.proven,
-            judges=self.judges,
-            used=model.used,
-            young=model.is_young,
-            is_last=lambda version: version >= self._run.training.steps,
-        )
-
-    def _steps_min(self, version: int) -> float:
-        """Return the fewest local steps with which a peer may join this round; none for a final round."""
-        is_last = version >= self._run.training.steps
-        return 0.0 if is_last else self._spec.early_share * self._spec.local_steps
 
     def judges(self) -> Collection[PeerID]:
         """Return the peers of a verified run whose work is used: their verdicts count."""
         return frozenset(filter(self.is_judge, (self._context.me, *self._claims)))
 
     def is_judge(self, peer: PeerID) -> bool:
-        return isinstance(self._model, VerifiedHolder) and self._model.is_judge(peer)
-
-    def _bandwidth(self) -> float:
-        """Return the bandwidth that this peer states, which is lower if it is relayed."""
-        relayed = self._context.is_relayed(self._context.me)
-        return DIRECT_BYTES_PER_S / (RELAYED_FACTOR if relayed else 1.0)
+        return bool(self._model and self._parts and self._parts.is_judge(peer))
 
     # --- checkpoints ---
 
@@ -275,33 +210,33 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
     def _is_over(self) -> bool:
         return (self._step or 0) >= self._run.training.steps
 
-    async def _resume(self, holder: Holder, resources: Resources) -> bool:
+    async def _resume(self, replica: Replica, resources: Resources) -> bool:
         """Load the newest usable checkpoint, and return whether there was one."""
         checkpoints = self._context.checkpoints
         last = self._run.training.steps + LAST_ROUNDS_MAX
         found = await checkpoints.scan(None if self._run.continues else last)  # it may be shortened
-        _, own = await resources.compute.run_own(holder.live)
+        _, own = await resources.compute.run_own(replica.live)
         for checkpoint in latest_first(found, self._run.training.steps):
             manifest = checkpoint.manifest
-            histories = histories_of(manifest.note_bytes, len(holder.histories))
+            histories = histories_of(manifest.note_bytes, len(replica.histories))
             if manifest.part != OUTER or histories is None:
                 continue
             tensors = await checkpoints.load(checkpoint, expected_specs(own))
             if tensors is None:
                 continue
-            await resources.compute.run_own(holder.load, tensors, histories)
-            holder.recall(unpack_untrusted(manifest.note_bytes))
-            holder.step = min(holder.version, self._run.training.steps)
-            log.info("resuming from a checkpoint: step=%d", holder.step)
+            await resources.compute.run_own(replica.load, tensors, histories)
+            replica.recall(unpack_untrusted(manifest.note_bytes))
+            replica.step = min(replica.version, self._run.training.steps)
+            log.info("resuming from a checkpoint: step=%d", replica.step)
             return True
         return False
 
     def _facts(self, version: int) -> PartFacts:
-        holder = self._model
-        assert holder is not None
-        fragments = tuple(fragment.status for fragment in holder.kept())
-        note = encode_message(PeerStatus(holder.step, fragments)) | holder.note()
-        return PartFacts(data_position=holder.step, note=bytes(msgpack.packb(note)))
+        replica = self._model
+        assert replica is not None
+        fragments = tuple(fragment.status for fragment in replica.kept())
+        note = encode_message(PeerStatus(replica.step, fragments)) | replica.note()
+        return PartFacts(data_position=replica.step, note=bytes(msgpack.packb(note)))
 
     # --- status ---
 
@@ -325,10 +260,10 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             samples_trained=self._pace.samples_trained,
             warnings=tuple(self._warnings(peer)),
         )
-        return peer.annotate(progress) if isinstance(peer, AdaptivePeer) else progress
+        return peer.workload.annotate(progress)
 
     def _warnings(self, peer: CollectivePeer) -> Iterator[str]:
-        if peer.screening and peer.screening.trust.is_distrusted:
+        if peer.defence.is_distrusted:
             yield _DISTRUSTED
         for item in self._context.checkpoints.abandoned:
             if item in self._abandoned or item.step > peer.core.step:
@@ -359,19 +294,13 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()
-        peer, holder = self._peer, self._model
-        if peer is None or holder is None:
+        peer, replica = self._peer, self._model
+        if peer is None or replica is None:
             return status
         core, now_s = peer.core, trio.current_time()
         last_s = core.last_round_s
         exchanged = peer.bytes_exchanged
-        if isinstance(holder, VerifiedHolder):
-            status["work_used"] = holder.is_used(self._context.me)
-        if isinstance(peer, AdaptivePeer):
-            status |= peer.detail()
-        if peer.screening:
-            status["rounds_rejected"] = peer.screening.rejected
-            status["suspects"] = peer.screening.suspects()
+        status |= peer.workload.detail() | peer.defence.detail()
         return status | {
             "samples_trained": self._pace.samples_trained,
             "abandoned": [
@@ -382,12 +311,12 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
                 }
                 for item in self._context.checkpoints.abandoned
             ],
-            "repairs": peer.repairs,
+            "repairs": peer.sync.repairs,
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
             "bytes_per_step": round(exchanged / max(1, self._steps_trained)),
             "payload_bytes_per_step": round(peer.payload_bytes / max(1, self._steps_trained), 1),
-            "rounds_replayed": peer.replay.rounds_replayed if peer.replay else 0,
+            "rounds_replayed": peer.sync.replay.rounds_replayed if peer.sync.replay else 0,
             "rounds": core.rounds,
             "rounds_missed": core.missed,
             "rounds_missed_in_row": core.missed_in_row,
@@ -398,7 +327,7 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
             "rollbacks": core.rollbacks,
             "fragments": [
                 {
-                    "numbers": holder.fragments.size(index),
+                    "numbers": replica.fragments.size(index),
                     "averaged_at_step": fragment.version,
                     "line": fragment.line.hex()[:8],
                     "round": fragment.round,
@@ -415,96 +344,65 @@ class CollectiveMode(WholeModelMode[Holder, CollectivePeer]):
         return (*self._outer_part(), *self._own_part())
 
     def _own_part(self) -> Sequence[Part]:
-        holder = self._model
-        if holder is None or self._own is None:
+        replica = self._model
+        if replica is None or self._own is None:
             return ()
-        is_final = self._is_over and not any(holder.trained)
-        may_be_extended = self._run.security.owner_key and holder.learner.trained
-        if is_final and (not may_be_extended or self._own.loaded.base == holder.base):
+        is_final = self._is_over and not any(replica.trained)
+        may_be_extended = self._run.security.owner_key and replica.learner.trained
+        if is_final and (not may_be_extended or self._own.loaded.base == replica.base):
             return ()  # only an extension needs the optimizer state, and one copy of it
         if self._peer is not None and self._peer.divergence.halted:
             return ()  # it has been rolled back to the outer parameters
         # After a graceful exit, no outer gradient is in flight.
         settled = is_final or self._left.is_set()
-        note = OwnNote(base=holder.base, alone=holder.is_alone, settled=settled, phase=self._phase)
+        note = OwnNote(
+            base=replica.base, alone=replica.is_alone, settled=settled, phase=self._phase
+        )
 
         def matches(stored: bytes) -> bool:
             """The model has the same version before and after an average."""
             return own_note(stored).base == note.base
 
-        part = self._own.part(holder.learner, note)
+        part = self._own.part(replica.learner, note)
         return (dataclasses.replace(part, needs=(OUTER,), matches=matches),)
 
     def _outer_part(self) -> Sequence[Part]:
-        holder = self._model
-        if holder is None or not holder.version:
+        replica = self._model
+        if replica is None or not replica.version:
             return ()
 
         def load(tensors: Mapping[str, Tensor]) -> None:
-            holder.load(tensors, holder.histories)
+            replica.load(tensors, replica.histories)
 
         def matches(note: bytes) -> bool:
             """Both sides of a partition reach the same versions, with different lineages."""
-            stored = histories_of(note, len(holder.histories)) or ()
-            return [h.lines for h in stored] == [h.lines for h in holder.histories]
+            stored = histories_of(note, len(replica.histories)) or ()
+            return [h.lines for h in stored] == [h.lines for h in replica.histories]
 
         return (
-            Part(OUTER, holder.version, holder.whole, load, self._facts, matches, live=holder.live),
+            Part(
+                OUTER, replica.version, replica.whole, load, self._facts, matches, live=replica.live
+            ),
         )
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the outer parameters, or the local ones if this peer trains alone."""
         if options.get("best"):
             return await self._write_best(path, options)
-        peer, holder = self._peer, self._model
-        if peer is None or holder is None or not peer.core.ready:
+        peer, replica = self._peer, self._model
+        if peer is None or replica is None or not peer.core.ready:
             raise ExportRefusedError("this node has not started training yet")
 
-        step, parameters = await peer.on_model(holder.best)
-        tensors = SpooledTensors(holder.learner.hosted.layout.views(parameters))
+        step, parameters = await peer.on_model(replica.best)
+        tensors = SpooledTensors(replica.learner.layout.views(parameters))
         return await self._write(path, StoredModel(step, tensors), options)
-
-
-def new_holder(
-    learner: Learner,
-    run: RunSpec,
-    me: PeerID,
-    folder: Path | None = None,
-    spare_bytes: int | None = None,
-) -> Holder:
-    """Return the holder of a run that is not verified."""
-    spec = run.settings(CollectiveSpec)
-    if spec.is_zeroth_order:
-        return OneByteHolder(learner, run, me, folder)
-    return Holder(learner, spec, folder=folder, spare_bytes=spare_bytes)
-
-
-def peer_class(holder: Holder) -> type[CollectivePeer]:
-    if holder.spec.recipe:
-        return AdaptivePeer
-    return OwnDataPeer if holder.quota else CollectivePeer
-
-
-def averager_options(run: RunSpec, method: OuterMethod) -> dict[str, Any]:
-    """Return the arguments of `Averager` that all peers of a run have in common."""
-    spec = run.settings(CollectiveSpec)
-    return {
-        "spec": spec.averaging,
-        "codec": method.codec or spec.codec,
-        "combine": method.combine,
-        "gathers": spec.is_zeroth_order,
-        "clips": spec.aggregate == "clip",
-        "bandwidth_max": DIRECT_BYTES_PER_S,
-        "compact": True,
-        "bounded": bool(spec.recipe) or run.has_own_data,
-    }
 
 
 def histories_of(note: bytes, fragments: int) -> list[History] | None:
     """Read the fragments' histories from a checkpoint's note. None if they do not fit the run."""
     try:
         plain = unpack_untrusted(note)
-        if isinstance(plain, dict):  # the rest is for `Holder.recall`
+        if isinstance(plain, dict):  # the rest is for `Replica.recall`
             plain = {key: value for key, value in plain.items() if key in ("tag", "body")}
         status = decode_message_untrusted(plain)
     except RemoteProtocolError:

@@ -29,8 +29,9 @@ from murmura.swarm.averaging.encoded import EncodedVector
 from murmura.swarm.averaging.exchange import Chunk, digest_of
 from murmura.swarm.averaging.parts import chunk_spans
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
-from murmura.swarm.collective.holder import History, Holder
-from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.methods.base import OuterMethod
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.resources import Resources
 
@@ -48,12 +49,12 @@ _Rounds: TypeAlias = dict[bytes, tuple[PastRound, tuple[Chunk, ...]]]
 """Oldest first, by the lineage hash of the state before the round."""
 
 
-def can_replay(holder: Holder) -> bool:
+def can_replay(replica: Replica) -> bool:
     """Tell whether means are compressed, and two rounds fit. A poll often takes one more round."""
-    if holder.outer.codec:
+    if replica.outer.codec:
         return True
-    codec = codecs.codec_of_means(codecs.CODECS[holder.spec.codec])
-    round_bytes = sum(spec.byte_count for spec in codec.specs(len(holder.outer.parameters)))
+    codec = codecs.codec_of_means(codecs.CODECS[replica.spec.codec])
+    round_bytes = sum(spec.byte_count for spec in codec.specs(len(replica.outer.parameters)))
     return not codec.direct and 2 * round_bytes <= _SPARE_BYTES
 
 
@@ -64,9 +65,10 @@ class Replay:
       steps: the run's length.
     """
 
-    def __init__(self, resources: Resources, holder: Holder, steps: int) -> None:
+    def __init__(self, resources: Resources, replica: Replica, steps: int) -> None:
         self._caller, self._thread = resources.caller, resources.codec
-        self._holder, self._steps = holder, steps
+        self._replica, self._steps = replica, steps
+        self._rounds_kept = replica.traits.rounds_kept or HISTORY_MAX - 1
         self._kept: dict[int, _Rounds] = defaultdict(dict)
         self._replayed: dict[int, _Rounds] = {}
         """By fragment: the rounds that led to a fetched state. They are kept if it is adopted."""
@@ -102,19 +104,19 @@ class Replay:
     ) -> None:
         kept[line] = past, chunks
         size = sum(tensor.data.nbytes for chunk in chunks for tensor in chunk)
-        outer, parameters = self._holder.outer, self._holder.fragments.size(fragment)
+        outer, parameters = self._replica.outer, self._replica.fragments.size(fragment)
         room = _SPARE_BYTES * parameters // len(outer.parameters)
         if outer.codec:
             room = max(room, _SPARE_BYTES_PER_PARAMETER * parameters)
-        while len(kept) > min(self._holder.rounds_kept, room // size):
+        while len(kept) > min(self._rounds_kept, room // size):
             del kept[next(iter(kept))]
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Serve the round that followed a state. The response is empty if that state is our newest."""
         wanted = decode_untrusted(RoundWanted, incoming.message)
-        if wanted.fragment >= len(self._holder.histories):
+        if wanted.fragment >= len(self._replica.histories):
             raise RemoteProtocolError("there is no such fragment")
-        lines, kept = self._holder.histories[wanted.fragment].lines, self._kept[wanted.fragment]
+        lines, kept = self._replica.histories[wanted.fragment].lines, self._kept[wanted.fragment]
         if wanted.line == lines[0] and wanted.chunk is None:
             return Answer()
         if not _leads_to(kept, wanted.line, lines):
@@ -134,16 +136,14 @@ class Replay:
         self._replayed.pop(fragment, None)
         replayed: _Rounds = {}
         try:
-            while rounds < self._holder.rounds_kept and (
-                past := await self._next_round(wanted, history)
-            ):
+            while rounds < self._rounds_kept and (past := await self._next_round(wanted, history)):
                 lines = (past.line, *history.lines)[:HISTORY_MAX]
                 if wanted.line in history.lines and wanted.line not in lines:
                     break  # the core would no longer recognize the state that it asked for
                 after = History(past.version, lines, past.members, past.plan)
                 mean, chunks = await self._mean(wanted, history.lines[0], past, outer)
                 step = functools.partial(
-                    self._holder.step_outer, outer, fragment, mean, history, after,
+                    self._replica.step_outer, outer, fragment, mean, history, after,
                     last=past.version >= self._steps, rates=past.rates,
                 )  # fmt: skip
                 await self._thread.run_own(step)
@@ -183,8 +183,8 @@ class Replay:
             return None
         with self._caller.guard.blaming(peer):
             past = decode_untrusted(PastRound, answer.message)
-            fits = sum(past.shards) == self._holder.mean_size(request.fragment, len(past.members))
-            if not fits or {bool(past.plan), bool(past.rates)} != {bool(self._holder.spec.recipe)}:
+            fits = sum(past.shards) == self._replica.mean_size(request.fragment, len(past.members))
+            if not fits or {bool(past.plan), bool(past.rates)} != {bool(self._replica.spec.recipe)}:
                 raise RemoteProtocolError("a past round does not fit this run")
         return past
 
@@ -194,7 +194,7 @@ class Replay:
         shards = itertools.pairwise(itertools.accumulate(past.shards, initial=0))
         spans = [span for ends in shards for span in chunk_spans(slice(*ends), CHUNK_ELEMENTS)]
         own_codec = await self._thread.run_own(outer.codec_of, wanted.fragment)
-        of_proposals = own_codec or codecs.CODECS[self._holder.spec.codec]
+        of_proposals = own_codec or codecs.CODECS[self._replica.spec.codec]
         codec, chunks = codecs.codec_of_means(of_proposals, len(past.members)), []
         for index, span in enumerate(spans):
             request = encode(RoundWanted(wanted.fragment, line, index))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -19,10 +19,13 @@ from murmura.protocols.collective.planner import first_plan
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES, Caller
-from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.assembly import parts_around
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectivePeer
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.resources import Resources
+from murmura.swarm.script.attached import AttachedLearner
 from murmura.swarm.script.thread import GroupStatus
 from murmura.swarm.tensors.wire import bytes_of
 from murmura.swarm.whole_model.script import ScriptMode
@@ -33,23 +36,24 @@ _POLL_S: Final = 0.5
 _STATUS_TIMEOUT_S: Final = 8.0
 
 
-class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
+class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
     """A collective run whose model a script trains."""
 
-    def _model_of(self, learner: Any) -> Holder:
-        holder = Holder(learner, self._spec, folder=self._context.folder)
+    def _model_of(self, learner: AttachedLearner) -> Replica:
+        replica = Replica(learner, self._spec, folder=self._context.folder)
         plan = None
         if self._spec.recipe and learner.trained:  # resumed from the script's own checkpoint
             budget = budget_of(self._run)
             plan = first_plan(budget, min(learner.trained, budget.steps - 1))
-        holder.histories = [
-            History(lines=(_line_of(holder, index),), plan=plan)
-            for index in range(len(holder.fragments))
+        replica.histories = [
+            History(lines=(_line_of(replica, index),), plan=plan)
+            for index in range(len(replica.fragments))
         ]
-        if self._learner.statistics:
-            holder.outer.has_statistics(self._learner.statistics, self._learner.layout)
-        holder.step = self._learner.trained
-        return holder
+        if learner.statistics:
+            replica.outer.has_statistics(learner.statistics, learner.layout)
+        replica.step = learner.trained
+        self._parts = parts_around(replica)
+        return replica
 
     def _members(self) -> Collection[PeerID]:
         return () if self._peer is None else tuple(self._peer.core.contacts)
@@ -105,7 +109,7 @@ class ScriptCollectiveMode(ScriptMode[Holder, CollectivePeer], CollectiveMode):
                 await trio.sleep(_POLL_S)
 
 
-def _line_of(holder: Holder, fragment: int) -> bytes:
+def _line_of(replica: Replica, fragment: int) -> bytes:
     """Hash a script's initial parameters, because each script initializes its own."""
-    initial = holder.fragments.read(holder.outer.parameters, fragment)
+    initial = replica.fragments.read(replica.outer.parameters, fragment)
     return hashlib.blake2b(bytes_of(initial), digest_size=16).digest()

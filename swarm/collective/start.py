@@ -6,8 +6,8 @@ from collections.abc import Collection
 
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.collective.holder import Holder
 from murmura.swarm.collective.methods import method_named
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
@@ -26,5 +26,5 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
     except DataError:
         return
     learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
-    _, tensors = Holder(learner, run.settings(CollectiveSpec), method).live()
+    _, tensors = Replica(learner, run.settings(CollectiveSpec), method).live()
     check_whole(expected_specs(tensors), checkpoints)

@@ -20,8 +20,9 @@ from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipHooks, GossipPeer
-from murmura.swarm.learner.learner import TrainedBatch
-from murmura.swarm.learner.task import Batches, Evaluation, Task
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.models.classifier import peer_seed
 from murmura.swarm.resources import Resources
@@ -41,8 +42,6 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
     """One gossip run on this node."""
 
     name = MODE
-    _can_score = True
-    """Whether the loss of any model can be computed here."""
 
     def __init__(self, context: RunContext) -> None:
         super().__init__(context)
@@ -57,13 +56,12 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             amended=context.run.amendment is not None,
         )
 
-    async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> Models:
+    @property
+    def _seed(self) -> int:
         run = self._run
-        seed = run.seed if run.has_own_data else peer_seed(run.seed, self._context.me)
-        compute = resources.compute
-        learner = await compute.run_own(
-            self._build_learner, task, batches, seed, compute.device, compute.spare_bytes
-        )
+        return run.seed if run.has_own_data else peer_seed(run.seed, self._context.me)
+
+    async def _open_model(self, learner: Learner, resources: Resources) -> Models:
         resumed = await self._own.resume(learner, resources.compute)
 
         def load(tensors: Mapping[str, Tensor], step: int) -> None:
@@ -89,7 +87,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
                 averaged=self._averaged,
                 rolled_back=self._rolled_back,
                 stepped=functools.partial(self._stepped, resources),
-                own_part=(lambda: self.parts()[0]) if self._can_score else None,
+                own_part=(lambda: self.parts()[0]) if model.learner.evaluator else None,
                 look=self._presence.look_now,
                 left=self._left.set,
                 failed=self._stop_if_out_of_memory,

@@ -21,7 +21,7 @@ from murmura.swarm.gossip.arithmetic import Averaging, Moments, average_, moment
 from murmura.swarm.gossip.info import MODEL
 from murmura.swarm.gossip.table import Table
 from murmura.swarm.hosting import spool
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.state.snapshot import Snapshot
 
 _WORSE_SHARE: Final = 0.05
@@ -42,14 +42,12 @@ class Received:
 class Models:
     """The store. Its methods that compute are called on the thread they name."""
 
-    def __init__(self, learner: Learner, spec: GossipSpec) -> None:
+    def __init__(self, learner: LocalModel, spec: GossipSpec) -> None:
         self.learner = learner
         self.spec = spec
         self.training_seconds = 0.0
         """Wall time of this process's training steps, without evaluation."""
-        self.table = Table.of_shapes(
-            (piece.name, piece.shape) for piece in learner.hosted.layout.pieces
-        )
+        self.table = Table.of_shapes((piece.name, piece.shape) for piece in learner.layout.pieces)
         self.parts = self.table.parts(spec.parts)
         dtype = str(learner.flat.dtype).removeprefix("torch.")
         self.layout: ModelLayout = self.table.layout(dtype=dtype, parts=spec.parts)
@@ -102,19 +100,23 @@ class Models:
         self._good = vector
         self._base.copy_(vector)
 
-    def try_out(self, vector: Tensor) -> tuple[float, float]:
-        """Return the loss of a fetched model, and of our own, on a batch of ours."""
-        batch = self.learner.batches(self.learner.trained)
-        return self.learner.loss_on(vector, batch), self.learner.loss_on(self.learner.flat, batch)
+    def try_out(self, vector: Tensor) -> tuple[float, float] | None:
+        """Return the loss of a fetched model and of our own, on a batch of ours; None for a script."""
+        if (evaluator := self.learner.evaluator) is None:
+            return None
+        batch = evaluator.batches(self.learner.trained)
+        return evaluator.loss_on(vector, batch), evaluator.loss_on(self.learner.flat, batch)
 
     def is_much_worse(self, part: int, models: Sequence[Received]) -> bool:
         """Return whether one of these parts, in place of ours, clearly raises the loss on our data."""
-        learner, table = self.learner, self.parts[part]
-        batch, vector = learner.batches(learner.trained), spool.clone(learner.flat, None)
-        limit = (1 + _WORSE_SHARE) * learner.score(vector, batch) + _WORSE_LOSS
+        if (evaluator := self.learner.evaluator) is None:
+            return False
+        table, batch = self.parts[part], evaluator.batches(self.learner.trained)
+        vector = spool.clone(self.learner.flat, None)
+        limit = (1 + _WORSE_SHARE) * evaluator.score(vector, batch) + _WORSE_LOSS
         for model in models:
             vector[table.start : table.end] = model.vector
-            if learner.score(vector, batch) > limit:
+            if evaluator.score(vector, batch) > limit:
                 return True
         return False
 
@@ -149,11 +151,11 @@ class Models:
 
     def tensors_of(self, vector: Tensor) -> dict[str, Tensor]:
         """Return views of a flat model under the names of its parameters."""
-        return self.learner.hosted.layout.views(vector)
+        return self.learner.layout.views(vector)
 
     def vector_of(self, tensors: Mapping[str, Tensor]) -> Tensor:
         """Return a whole model as one vector."""
-        layout = self.learner.hosted.layout
+        layout = self.learner.layout
         vector = torch.empty(layout.elements, dtype=self.learner.flat.dtype)
         for name, view in layout.views(vector).items():
             spool.copy_into(view, tensors[name])

@@ -82,7 +82,7 @@ from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.models import Received as ReceivedModel
-from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
@@ -91,7 +91,7 @@ from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
 from murmura.swarm.tensors.wire import from_wire, to_wire
-from murmura.swarm.whole_model.peer import Hooks, WholeModelPeer
+from murmura.swarm.whole_model.peer import Hooks, RunBatch, WholeModelPeer
 
 log = logging.getLogger(__name__)
 
@@ -142,7 +142,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         joins: bool = False,
         averages: int = 0,
         hooks: GossipHooks,
-        run_batch: Callable[[Callable[[], Any]], Awaitable[Any]] | None = None,
+        run_batch: RunBatch | None = None,
         has_data: bool = True,
     ) -> None:
         super().__init__(context, resources, hooks, run_batch=run_batch)
@@ -162,7 +162,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             trained=models.learner.trained,
             joins=joins,
             averages=averages,
-            halts=run_batch is None,
+            halts=models.learner.halts,
             has_data=has_data,
             waits=run.has_own_data,
         )
@@ -279,10 +279,12 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         due = trained.finite and every and (last or learner.trained % every == 0)
         return trained, self._evaluate(writes=True) if due else None
 
-    def _evaluate(self, *, writes: bool = False) -> Evaluation:
+    def _evaluate(self, *, writes: bool = False) -> Evaluation | None:
         """On the compute thread."""
         learner = self._models.learner
-        evaluation = learner.evaluate(writes=writes)
+        if learner.evaluator is None:
+            return None
+        evaluation = learner.evaluator.evaluate(writes=writes)
         if evaluation.has_loss:
             self._hooks.retain(Validation(learner.trained, evaluation.loss), learner.flat)
         return evaluation
@@ -352,7 +354,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         if self.divergence.halted:
             learner.trained = self.core.status.trained
         elif self.core.finished:  # the last step failed, so this is the final model
-            self._hooks.evaluated(await self._compute.run_own(self._evaluate))
+            if evaluation := await self._compute.run_own(self._evaluate):
+                self._hooks.evaluated(evaluation)
             await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
 
@@ -494,7 +497,8 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         loss = own_loss = 0.0
         # A model trained on other members' data may honestly be worse on ours than an untrained one.
         if self._has_data and not self._context.run.has_own_data:
-            loss, own_loss = await self._compute.run_own(self._models.try_out, vector)
+            losses = await self._compute.run_own(self._models.try_out, vector)
+            loss, own_loss = losses or (loss, own_loss)
         handle = next(self._handles)
         self._models.received[handle] = ReceivedModel(peer, vector, measured)
         log.info("model fetched: peer=%s loss=%.3f own_loss=%.3f", peer, loss, own_loss)

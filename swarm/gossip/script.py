@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from murmura.swarm.gossip.mode import GossipMode
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
-from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.script.attached import AttachedLearner
 from murmura.swarm.script.thread import GroupStatus
 from murmura.swarm.whole_model.script import ScriptMode
 
@@ -16,9 +15,7 @@ from murmura.swarm.whole_model.script import ScriptMode
 class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):
     """A gossip run whose model a script trains."""
 
-    _can_score = False
-
-    def _model_of(self, learner: Any) -> Models:
+    def _model_of(self, learner: AttachedLearner) -> Models:
         return Models(learner, self._spec)
 
     def stop(self) -> None:
@@ -28,9 +25,9 @@ class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):
     @property
     def group_status(self) -> GroupStatus:
         peers = self.progress().peers - 1
-        return GroupStatus(peers=peers, own_steps=self._learner.trained)
+        return GroupStatus(peers=peers, own_steps=self._attached.trained)
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
         super()._trained(trained, evaluation)
-        if self._learner.trained >= self._run.training.steps:
+        if self._attached.trained >= self._run.training.steps:
             self._thread.free.set()

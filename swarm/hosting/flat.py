@@ -46,12 +46,12 @@ class Piece:
 
 
 class FlatLayout:
-    """The order of a module's parameters in a flat vector."""
+    """The order of a module's parameters in a flat vector. `keeps_order` takes that of `shapes`."""
 
-    def __init__(self, shapes: Mapping[str, tuple[int, ...]]) -> None:
-        pieces = []
-        start = 0
-        for name in sorted(shapes, key=lambda name: (not is_decayed(name, shapes[name]), name)):
+    def __init__(self, shapes: Mapping[str, tuple[int, ...]], *, keeps_order: bool = False) -> None:
+        pieces, start = [], 0
+        by_decay = sorted(shapes, key=lambda name: (not is_decayed(name, shapes[name]), name))
+        for name in shapes if keeps_order else by_decay:
             end = start + math.prod(shapes[name])
             pieces.append(Piece(name, shapes[name], start, end))
             start = end

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Final
+from dataclasses import replace
+from typing import ClassVar, Final
 
 import torch
 from torch import Tensor
@@ -18,33 +18,16 @@ from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
 from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.flat import spans
+from murmura.swarm.hosting.flat import FlatLayout, spans
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.microbatches import Microbatches
+from murmura.swarm.learner.model import Evaluator, TrainedBatch
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Sample, Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
 
 _LATE_WARMUP_STEPS: Final = 8
-
-
-@dataclass(frozen=True, slots=True)
-class TrainedBatch:
-    """The result of one inner step."""
-
-    loss: float
-    """Mean over its samples, before the step."""
-    finite: bool
-    """Whether the loss and the gradient were finite. If not, the model is unchanged."""
-    gradient_s: float = field(default=0.0, compare=False)
-    """The time of its forward and backward passes; 0 if unknown."""
-    samples: int | None = None
-    """Its size, if that may differ from the run's batch size."""
-
-    @property
-    def measured_loss(self) -> float | None:
-        return self.loss if self.finite and self.samples != 0 else None
 
 
 class _NoOptimizer:
@@ -71,7 +54,10 @@ class Learner:
       seed: the seed of the initial weights: the run's if all peers start alike, else the peer's
         own.
       spare_bytes: host memory for activations, if known. A GPU's is measured.
+      quota: chooses each step's samples in place of `batches`.
     """
+
+    halts: ClassVar[bool] = True
 
     def __init__(
         self,
@@ -82,15 +68,15 @@ class Learner:
         seed: int,
         device: str = "cpu",
         spare_bytes: int | None = None,
+        quota: Quota | None = None,
     ) -> None:
         self._run = run
-        self._task = task
+        self.task = task
         self._seed = seed
         self.batches = batches
         self.trained = 0
         """Batches trained, including rolled-back ones: the position in the data and the schedule."""
-        self.quota: Quota | None = None
-        """If set, it chooses each step's samples in place of `batches`."""
+        self.quota = quota
         self.anchor: Tensor | None = None
         """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
         self._writing = Turns()
@@ -104,6 +90,14 @@ class Learner:
     def flat(self) -> Tensor:
         """All trained parameters as one vector (n,), sharing the model's memory."""
         return self.hosted.flat
+
+    @property
+    def layout(self) -> FlatLayout:
+        return self.hosted.layout
+
+    @property
+    def evaluator(self) -> Evaluator:
+        return self
 
     def named_parameters(self) -> list[tuple[str, torch.nn.Parameter]]:
         """Return the trained parameters with their names, in the module's order."""
@@ -122,9 +116,9 @@ class Learner:
         """Return a step's batch, and its size if the quota sets it. The quota may skip a step."""
         if self.quota is None:
             return self.batches(step), None
-        assert isinstance(self._task, TextTask)
+        assert isinstance(self.task, TextTask)
         positions = self.quota.positions(step)
-        return self._task.batch_at(positions) if positions else None, len(positions)
+        return self.task.batch_at(positions) if positions else None, len(positions)
 
     def train_samples(
         self, positions: Sequence[int], *, progress: float, scale: float
@@ -135,12 +129,12 @@ class Learner:
           progress: the run's position in the learning-rate schedule, in steps.
           scale: multiplies the learning rate.
         """
-        assert isinstance(self._task, TextTask)
+        assert isinstance(self.task, TextTask)
         rate = learning_rate(self._run.optimizer, step=progress, steps=self._run.training.steps)
         if progress >= (warmup := self._run.optimizer.warmup_steps):
             # A peer that joins later has a new optimizer state, which needs its own warmup.
             rate *= min(1.0, (self.hosted.version + 1) / max(1, min(warmup, _LATE_WARMUP_STEPS)))
-        return self._train(self._task.batch_at(positions), scale * rate)
+        return self._train(self.task.batch_at(positions), scale * rate)
 
     def _train(self, batch: Batch, rate: float) -> TrainedBatch:
         hosted, started_s = self.hosted, time.perf_counter()
@@ -186,7 +180,7 @@ class Learner:
         hosted = self.hosted
         for part in self._microbatches.split(batch):
             with precision(hosted.device):
-                loss = self._task.loss(hosted.module, part.to(hosted.device))
+                loss = self.task.loss(hosted.module, part.to(hosted.device))
             yield loss * (len(part.x) / len(batch.x))
 
     @torch.no_grad()
@@ -225,7 +219,7 @@ class Learner:
         module = self.hosted.module
         with precision(self.hosted.device):
             found = self._microbatches.retrying(
-                lambda: self._task.evaluate(module, self._microbatches.split)
+                lambda: self.task.evaluate(module, self._microbatches.split)
             )
         if not writes:
             return found
@@ -234,7 +228,7 @@ class Learner:
         return replace(found, sample=sample, taught_sample=taught)
 
     def _write(self) -> tuple[Sample | None, Sample | None]:
-        task, module = self._task, self.hosted.module
+        task, module = self.task, self.hosted.module
         return task.write(module), task.write_taught(module) if isinstance(task, TextTask) else None
 
     @torch.no_grad()
@@ -258,7 +252,7 @@ class Learner:
 
             initialize_adapters(self.hosted.module.get_submodule("network"))
         else:
-            initial = self._task.build(self._seed)  # on the host
+            initial = self.task.build(self._seed)  # on the host
             for name, parameter in self.named_parameters():
                 parameter.copy_(initial.get_parameter(name))
 

@@ -54,7 +54,7 @@ def personalize(
     assert quota is not None
     batches = task.batches(0, salt=b"")
     learner = Learner(run, task, batches, seed=run.seed, device=device, spare_bytes=spare_bytes)
-    views = learner.hosted.layout.views
+    views = learner.layout.views
     with torch.no_grad():
         for name, view in views(learner.flat).items():
             spool.copy_into(view, shared[name])

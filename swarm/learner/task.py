@@ -109,6 +109,10 @@ class Task(Protocol):
         """The largest microbatch, in samples; None means the whole batch."""
         ...
 
+    @property
+    def quota(self) -> Quota | None:
+        """The limit on training, if this is a member's own data."""
+
     def build(self, seed: int) -> nn.Module:
         """Return the run's model with initial weights that depend on the seed alone."""
         ...
@@ -162,7 +166,7 @@ def task_without_data(run: RunSpec) -> Task:
 class ClassificationTask:
     """Labelled samples."""
 
-    at_once = None
+    at_once = quota = None
 
     def __init__(self, run: RunSpec, split: Split) -> None:
         assert isinstance(run.data, DigitsSpec | ImagesSpec)
@@ -275,7 +279,6 @@ class TextTask:
 
     @property
     def quota(self) -> Quota | None:
-        """The limit on training, if this is a member's own data."""
         data = self._run.data
         if not (isinstance(data, OwnDataSpec) and isinstance(self.text, Corpus)):
             return None

@@ -7,24 +7,61 @@ This happens between two steps. A step without averaging needs no copy or device
 
 from __future__ import annotations
 
+import hashlib
 import math
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
+from typing import ClassVar
 
+import msgpack
 import torch
 from torch import Tensor
 
+from murmura.protocols.run import ScriptModelSpec
+from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.hosting.torch_state import fresh_state
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.script.identity import Named
-from murmura.swarm.script.thread import VectorLearner, named_parameters
 
 
-class AttachedLearner(VectorLearner):
-    """The parameters of `murmura.attach`.
+def named_parameters(optimizer: torch.optim.Optimizer) -> list[tuple[str, Tensor]]:
+    """Return an optimizer's parameters with their names, or with indices if it has no names."""
+    found: list[tuple[str, Tensor]] = []
+    for group in optimizer.param_groups:
+        names = group.get("param_names") or [None] * len(group["params"])
+        for name, parameter in zip(names, group["params"], strict=True):
+            found.append((name or f"parameter.{len(found)}", parameter))
+    return found
+
+
+def model_spec(optimizer: torch.optim.Optimizer) -> ScriptModelSpec:
+    """Describe a script's model so that only scripts with the same one take part. Raises ValueError."""
+    named = named_parameters(optimizer)
+    dtypes = {parameter.dtype for _, parameter in named}
+    if len(dtypes) != 1 or not dtypes <= {torch.float32, torch.float64}:
+        raise ValueError(
+            f"all parameters must be float32, or all float64; these are {', '.join(sorted(map(str, dtypes)))}"
+        )
+    told = [[name, list(p.shape), str(p.dtype)] for name, p in named]
+    digest = hashlib.sha256(bytes(msgpack.packb(["murmura script model", told])))
+    return ScriptModelSpec(
+        kind="script",
+        sha256=digest.hexdigest(),
+        parameters=sum(parameter.numel() for _, parameter in named),
+    )
+
+
+class AttachedLearner:
+    """The `LocalModel` of `murmura.attach`.
 
     Args:
+      named: the trained tensors, in the order of the vector.
       dtype: the vector's dtype, the same at all peers whatever their parameters' dtypes.
       statistics: the names of running statistics. They are plainly averaged, because an outer step
         could make a variance negative.
     """
+
+    halts: ClassVar[bool] = False
+    evaluator = None
 
     def __init__(
         self,
@@ -34,10 +71,52 @@ class AttachedLearner(VectorLearner):
         dtype: torch.dtype = torch.float32,
         statistics: Collection[str] = (),
     ) -> None:
-        elements = sum(parameter.numel() for _, parameter in named)
-        super().__init__(optimizer, named, torch.empty(elements, dtype=dtype))
+        self._optimizer, self._named = optimizer, list(named)
+        self.layout = FlatLayout({name: tuple(p.shape) for name, p in named}, keeps_order=True)
+        self.flat = torch.empty(self.layout.elements, dtype=dtype)
         self.statistics = statistics
+        self.trained = 0
+        self.loss = math.nan
+        self.is_idle = False
+        """The script has left, so a pending batch was never trained."""
         self.copy_in()
+
+    def named_parameters(self) -> list[tuple[str, Tensor]]:
+        return self._named
+
+    def train_batch(self) -> TrainedBatch:
+        """Record a step that the script has taken."""
+        self.trained += not self.is_idle
+        return self._outcome()
+
+    def train_samples(
+        self, positions: Sequence[int], *, progress: float, scale: float
+    ) -> TrainedBatch:
+        """Record one step of a shared budget. The script chooses its own data and learning rate."""
+        return self._outcome()
+
+    def _outcome(self) -> TrainedBatch:
+        if self.is_idle:
+            return TrainedBatch(math.nan, finite=False)
+        return TrainedBatch(self.loss, finite=self._is_finite())
+
+    @torch.no_grad()
+    def replace_parameters(self, vector: Tensor | None) -> None:
+        if vector is not None:
+            self.flat.copy_(vector)
+        self._optimizer.state = fresh_state(self._optimizer)
+
+    def state(self) -> tuple[int, Mapping[str, Tensor]]:
+        return self.trained, self.layout.views(self.flat)
+
+    def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
+        return self.trained, self.layout.views(self.flat.clone())
+
+    @torch.no_grad()
+    def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
+        for name, view in self.layout.views(self.flat).items():
+            view.copy_(tensors[name])
+        self.trained = trained
 
     @torch.no_grad()
     def copy_in(self) -> None:

@@ -11,26 +11,16 @@ Outside `step`, only the script reads or writes the model.
 
 from __future__ import annotations
 
-import hashlib
 import queue
 import signal
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-import msgpack
 import outcome
-import torch
 import trio
-from torch import Tensor
-
-from murmura.protocols.run import ScriptModelSpec
-from murmura.swarm.hosting.flat import Piece
-from murmura.swarm.hosting.torch_state import fresh_state
-from murmura.swarm.learner.learner import TrainedBatch
-from murmura.swarm.learner.task import Batch, Evaluation
 
 WITHOUT_END: Final = (1 << 62) - 1
 """The length of a run without a fixed end."""
@@ -43,33 +33,6 @@ _LEAVING_POLL_S: Final = 0.05
 
 class NetworkEndedError(Exception):
     """The script's node has stopped. The message gives the reason."""
-
-
-def named_parameters(optimizer: torch.optim.Optimizer) -> list[tuple[str, Tensor]]:
-    """Return an optimizer's parameters with their names, or with indices if it has no names."""
-    found: list[tuple[str, Tensor]] = []
-    for group in optimizer.param_groups:
-        names = group.get("param_names") or [None] * len(group["params"])
-        for name, parameter in zip(names, group["params"], strict=True):
-            found.append((name or f"parameter.{len(found)}", parameter))
-    return found
-
-
-def model_spec(optimizer: torch.optim.Optimizer) -> ScriptModelSpec:
-    """Describe a script's model so that only scripts with the same one take part. Raises ValueError."""
-    named = named_parameters(optimizer)
-    dtypes = {parameter.dtype for _, parameter in named}
-    if len(dtypes) != 1 or not dtypes <= {torch.float32, torch.float64}:
-        raise ValueError(
-            f"all parameters must be float32, or all float64; these are {', '.join(sorted(map(str, dtypes)))}"
-        )
-    told = [[name, list(p.shape), str(p.dtype)] for name, p in named]
-    digest = hashlib.sha256(bytes(msgpack.packb(["murmura script model", told])))
-    return ScriptModelSpec(
-        kind="script",
-        sha256=digest.hexdigest(),
-        parameters=sum(parameter.numel() for _, parameter in named),
-    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,106 +183,3 @@ def _undisturbed() -> Iterator[None]:
         signal.signal(signal.SIGINT, before if before is not None else signal.SIG_DFL)
         if pressed:
             signal.raise_signal(signal.SIGINT)
-
-
-class Flat:
-    """The layout of a script's parameters in a flat vector."""
-
-    def __init__(self, named: Sequence[tuple[str, Tensor]]) -> None:
-        pieces, start = [], 0
-        for name, parameter in named:
-            end = start + parameter.numel()
-            pieces.append(Piece(name, tuple(parameter.shape), start, end))
-            start = end
-        self.pieces = tuple(pieces)
-        self.elements = start
-
-    def views(self, vector: Tensor) -> dict[str, Tensor]:
-        return {p.name: vector[p.start : p.end].view(p.shape) for p in self.pieces}
-
-    def flatten(self, tensors: Any, out: Tensor) -> Tensor:
-        return torch.cat([tensor.reshape(-1) for tensor in tensors], out=out)
-
-
-class VectorLearner:
-    """The `Learner` interface for a script's optimizer and a flat vector of its parameters.
-
-    Args:
-      named: the trained tensors, in the order of the vector.
-      flat: (n,). The subclass must keep it equal to the model whenever a mode reads it.
-    """
-
-    def __init__(
-        self,
-        optimizer: torch.optim.Optimizer,
-        named: Sequence[tuple[str, Tensor]],
-        flat: Tensor,
-    ) -> None:
-        self._optimizer = optimizer
-        self._named = list(named)
-        self.layout = Flat(named)
-        self.flat = flat
-        self.hosted = self
-        self.trained = 0
-        self.loss = float("nan")
-        self.statistics: Collection[str] = ()
-        """The names of the tensors that are running statistics rather than parameters."""
-        self.is_idle = False
-        """The script has left, so a pending batch was never trained."""
-
-    def named_parameters(self) -> list[tuple[str, Tensor]]:
-        """Return the parameters in the order of the vector, with their names."""
-        return self._named
-
-    def train_batch(self) -> TrainedBatch:
-        """Record a step that the script has taken."""
-        if not self.is_idle:
-            self.trained += 1
-        return self._outcome()
-
-    def train_samples(
-        self, positions: Sequence[int], *, progress: float, scale: float
-    ) -> TrainedBatch:
-        """Record one step of a shared budget. The script chooses its own data and learning rate."""
-        return self._outcome()
-
-    def _outcome(self) -> TrainedBatch:
-        if self.is_idle:
-            return TrainedBatch(float("nan"), finite=False)
-        return TrainedBatch(self.loss, finite=self._is_finite())
-
-    def _is_finite(self) -> bool:
-        raise NotImplementedError
-
-    def batches(self, index: int) -> Batch:
-        """Return an empty batch, because only the script has its data."""
-        return Batch(torch.empty(0), torch.empty(0))
-
-    def loss_on(self, vector: Tensor, batch: Batch) -> float:
-        """Return 0, because only the script can compute a loss. All models then compare equal."""
-        return 0.0
-
-    def evaluate(self, *, writes: bool = False) -> Evaluation:
-        return Evaluation(float("nan"), None)
-
-    def evaluate_on(self, vector: Tensor, *, writes: bool = False) -> Evaluation:
-        return self.evaluate()
-
-    @torch.no_grad()
-    def replace_parameters(self, vector: Tensor | None) -> None:
-        """Continue from these parameters with a new optimizer state."""
-        if vector is not None:
-            self.flat.copy_(vector)
-        self._optimizer.state = fresh_state(self._optimizer)
-
-    def state(self) -> tuple[int, Mapping[str, Tensor]]:
-        return self.trained, self.layout.views(self.flat.detach())
-
-    def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
-        return self.trained, self.layout.views(self.flat.detach().clone().cpu())
-
-    def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
-        with torch.no_grad():
-            for name, view in self.layout.views(self.flat).items():
-                view.copy_(tensors[name])
-        self.trained = trained

@@ -14,8 +14,8 @@ import torch
 from torch import Tensor, nn
 
 from murmura.protocols.fingerprint import MODULE, TENSOR, Fingerprint
+from murmura.swarm.script.attached import named_parameters
 from murmura.swarm.script.identity import Named, sample_of, unwrapped
-from murmura.swarm.script.thread import named_parameters
 from murmura.swarm.tensors.wire import bytes_of
 
 _CHUNK_ELEMENTS: Final = 1 << 22

@@ -17,8 +17,6 @@ _SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0}
 only if there is room. Gossip: the base, two snapshots and one neighbour's model."""
 _DIGITS: Final = (1, 8, 8, 10)
 _PIXEL: Final = (1, 1, 1, 2)
-_METHOD_VECTORS: Final = 3
-"""More for other outer methods: the proposal, the decoded mean, overlapped steps and past means."""
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
 """In a verified run: past outer states; the update, received inputs and mean of each kept exchange
 and the current one; and what one check recomputes and downloads."""
@@ -65,8 +63,8 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     device += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
     shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
     shared += footprint.batch_bytes(model, run.training.batch)
-    if trains and getattr(run.table, "method", "diloco") != "diloco":
-        shared += _METHOD_VECTORS * vector
+    if traits := getattr(run.table, "traits", None):
+        shared += traits.extra_vectors * vector
     if run.security.verify:  # a second learner recomputes other members' work
         shared += device + AUDIT_VECTORS * vector
     activations = footprint.Activations.of(model, cut)

@@ -7,7 +7,7 @@ names, find members, train until the run is over, and leave. A mode adds what it
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
@@ -34,6 +34,7 @@ from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.share import DataShare, claim_of
 from murmura.swarm.learner.task import (
@@ -54,6 +55,7 @@ from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.whole_model.out_of_memory import memory_problem
 from murmura.swarm.whole_model.own_data import adopt_own_data
+from murmura.swarm.whole_model.peer import RunBatch
 
 log = logging.getLogger(__name__)
 
@@ -70,8 +72,10 @@ _LIST_BYTES: Final = 4 << 20
 class HasLearner(Protocol):
     """A peer's model, as its mode keeps it."""
 
-    learner: Learner
     training_seconds: float
+
+    @property
+    def learner(self) -> LocalModel: ...
 
 
 class Peer(Protocol):
@@ -101,7 +105,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     """Of an answer."""
     FORGET_S: ClassVar[float] = 0.0
     """Whom the directory has not named for so long is no member any more."""
-    _run_batch: Callable[[Callable[[], Any]], Awaitable[Any]] | None = None
+    _run_batch: RunBatch | None = None
     """How one batch is done, where not on the compute thread."""
 
     def __init__(self, context: RunContext) -> None:
@@ -136,6 +140,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._taught_sample: dict[str, Any] | None = None
         """What the model wrote last, and at which step."""
         self._task: Task | None = None
+        self._learner: Learner | None = None
+        """The model that this node has built, and trains on its own batches."""
         self._loaded_step = 0
         self._score = FinalScore(context.run, context.folder, self._final_model)
         self._initial: InitialState | None = None
@@ -143,8 +149,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     # --- what a mode adds ---
 
-    async def _open_model(self, task: Task, batches: Batches, resources: Resources) -> ModelT:
-        """Build the model and load what there is of its state. Raises StartMisfitError."""
+    @property
+    def _seed(self) -> int:
+        """The seed of this peer's initial weights."""
+        return self._run.seed
+
+    async def _open_model(self, learner: Learner, resources: Resources) -> ModelT:
+        """Wrap a new learner, and load its stored state. Raises StartMisfitError."""
         raise NotImplementedError
 
     def _open_peer(self, resources: Resources, model: ModelT, *, founds: bool) -> PeerT:
@@ -163,15 +174,29 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return "", model.learner.flat
 
     def _build_learner(
-        self, task: Task, batches: Batches, seed: int, wanted: str, spare_bytes: int | None = None
+        self, task: Task, batches: Batches, wanted: str, spare_bytes: int | None
     ) -> Learner:
         """Build the model on the device that the volunteer wants; on the compute thread. Raises DeviceError."""
         device = find_device(wanted)
         log.info("computing on %s", describe_device(device))
-        learner = Learner(
-            self._run, task, batches, seed=seed, device=device, spare_bytes=spare_bytes
+        return Learner(
+            self._run,
+            task,
+            batches,
+            seed=self._seed,
+            device=device,
+            spare_bytes=spare_bytes,
+            quota=task.quota,
         )
-        learner.quota = task.quota if isinstance(task, TextTask) else None
+
+    async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> Learner:
+        compute = resources.compute
+        where: tuple[str, int | None] = compute.device, compute.spare_bytes
+        if self._run.security.verify:  # devices and microbatch sizes differ in rounding
+            log.warning("a verified run trains on the CPU only, so that others can recompute it")
+            where = "cpu", None
+        learner: Learner = await compute.run_own(self._build_learner, task, batches, *where)
+        self._model, self._learner = await self._open_model(learner, resources), learner
         return learner
 
     # --- taking part ---
@@ -197,8 +222,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         founds = await self._context.founding()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._presence.run)
-            if self._run_batch is None:
-                nursery.start_soon(self._leave_when, resources.compute.interrupted)
+            nursery.start_soon(self._leave_if_interrupted, resources)
             if not await self._prepare(resources, founds=founds):
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
@@ -251,11 +275,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                     await self._looked.wait()
             self._claim()
             self._context.lifecycle.needs_state(self.name, "loading the model")
-            self._model = await self._open_model(task, share.batches(), resources)
+            learner = await self._load_model(task, share.batches(), resources)
             self._loaded_step = self._step or 0
             if self._run.validates and self._step == self._run.first_step:
                 self._context.lifecycle.needs_state(self.name, "evaluating the initial model")
-                learner = self._model.learner
                 self._evaluated(await resources.compute.run_own(self._evaluate_initial, learner))
         except (DataError, DeviceError, StartMisfitError) as error:
             self._problem = f"start: {error}" if isinstance(error, StartMisfitError) else str(error)
@@ -264,7 +287,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         except Exception as error:
             if not await self._stop_if_out_of_memory(error, "loading the model"):
                 raise
-            self._model = None
+            self._model = self._learner = None
             return False
         return True
 
@@ -288,7 +311,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         try:
             task = await trio.to_thread.run_sync(task_without_data, self._run)
             self._context.lifecycle.needs_state(self.name, "loading the model")
-            self._model = await self._open_model(task, task.batches(0, salt=b""), resources)
+            await self._load_model(task, task.batches(0, salt=b""), resources)
         except (DataError, DeviceError, StartMisfitError) as error:
             self._problem = str(error)
             await trio.sleep_forever()
@@ -296,7 +319,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
         """Leave the run and show why, because a restart would fail again. False for other errors."""
         problem = memory_problem(error, activity)
-        if problem is None or self._run_batch is not None:
+        if problem is None:
             return False
         log.error("not training: %s (%r)", problem, error)
         self._problem = problem
@@ -312,7 +335,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     def _retain(self, validation: Validation, parameters: Tensor) -> None:
         """Record an evaluation, and copy its parameters (n,) if it is the best. On the compute thread."""
         assert self._model is not None
-        views = self._model.learner.hosted.layout.views
+        views = self._model.learner.layout.views
         self._context.checkpoints.best.retain_vector(
             BestPart(WHOLE_MODEL, validation), parameters, views
         )
@@ -366,14 +389,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     def _claim(self) -> None:
         if self._share is not None and not self._left.is_set():
-            learner = self._model.learner if self._model is not None else None
-            self._share.claim(self._claims, learner)
+            self._share.claim(self._claims, self._learner)
 
     # --- leaving ---
 
-    async def _leave_when(self, interrupted: trio.Event) -> None:
+    async def _leave_if_interrupted(self, resources: Resources) -> None:
         """Do not wait for the end of a step that the shutdown has interrupted."""
-        await interrupted.wait()
+        await resources.compute.interrupted.wait()
         self._left.set()
 
     async def drain(self, deadline_s: float) -> None:
@@ -405,13 +427,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return self._result(self._model)[0]
 
     async def _score_answers(self) -> Answers | None:
-        peer, model = self._peer, self._model
-        if peer is None or model is None or not isinstance(self._task, TextTask):
+        peer, model, learner = self._peer, self._model, self._learner
+        if not (peer and model and learner) or not isinstance(self._task, TextTask):
             return None
         steps = self._run.training.steps - self._loaded_step
         training_s = whole_run_seconds(self._run, model.training_seconds, steps)
         answers: Answers | None = await peer.on_model(
-            *(score_answers, self._run, self._task.text, model.learner.hosted),
+            *(score_answers, self._run, self._task.text, learner.hosted),
             *(self._result(model)[1], training_s),
         )
         return answers
@@ -420,7 +442,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         start = self._initial.problem if self._initial is not None else ""
         divergence = (
             self._peer.divergence.problem if self._peer is not None else "",
-            self._evaluation.problem if self._evaluation and self._run_batch is None else "",
+            self._evaluation.problem if self._evaluation else "",
         )
         finished = self._peer is not None and self._peer.finished
         problems = (

@@ -12,7 +12,7 @@ from torch import Tensor
 
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.snapshot import expected_specs
@@ -65,7 +65,7 @@ class OwnModel:
         return self._epoch
 
     async def resume(
-        self, learner: Learner, compute: ComputeThread, *, base: bytes = b"", since: int = 0
+        self, learner: LocalModel, compute: ComputeThread, *, base: bytes = b"", since: int = 0
     ) -> bool:
         """Load the newest checkpoint that can be used; return whether there is one.
 
@@ -98,7 +98,7 @@ class OwnModel:
             return True
         return False
 
-    def part(self, learner: Learner, note: OwnNote) -> Part:
+    def part(self, learner: LocalModel, note: OwnNote) -> Part:
         """Return the model as it is now."""
 
         def facts(version: int) -> PartFacts:
@@ -120,17 +120,17 @@ class OwnModel:
             live=functools.partial(self._state, learner),
         )
 
-    def _state(self, learner: Learner) -> tuple[int, Mapping[str, Tensor]]:
+    def _state(self, learner: LocalModel) -> tuple[int, Mapping[str, Tensor]]:
         trained, tensors = learner.state()
         return trained, {**tensors, **self._extra}
 
-    def _load(self, learner: Learner, tensors: Mapping[str, Tensor], trained: int) -> None:
+    def _load(self, learner: LocalModel, tensors: Mapping[str, Tensor], trained: int) -> None:
         model = {name: tensor for name, tensor in tensors.items() if name not in self._extra}
         learner.load(spool.SpooledTensors(model), trained=trained)
         for name, tensor in self._extra.items():
             spool.copy_into(tensor, tensors[name])
 
-    async def offer(self, learner: Learner, averages: int, compute: ComputeThread) -> None:
+    async def offer(self, learner: LocalModel, averages: int, compute: ComputeThread) -> None:
         """Say that a batch is trained."""
         last = learner.trained >= self._steps
         if self._ended:  # the final model was rolled back or replaced, and has the same version

@@ -33,6 +33,7 @@ from murmura.swarm.resources import Resources
 EventT = TypeVar("EventT")
 EffectT = TypeVar("EffectT")
 MessageT = TypeVar("MessageT")
+RunBatch: TypeAlias = Callable[[Callable[[], Any]], Awaitable[Any]]
 CommonEffect: TypeAlias = Send | Blame | LookForContacts | Left
 
 
@@ -69,7 +70,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         resources: Resources,
         hooks: Hooks,
         *,
-        run_batch: Callable[[Callable[[], Any]], Awaitable[Any]] | None,
+        run_batch: RunBatch | None,
     ) -> None:
         self._context = context
         self._caller = resources.caller

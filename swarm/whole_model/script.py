@@ -12,9 +12,10 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.resources import Resources
+from murmura.swarm.script.attached import AttachedLearner
 from murmura.swarm.script.consistency import ConsistencyMonitor
 from murmura.swarm.script.fingerprints import FingerprintExchange
-from murmura.swarm.script.thread import ScriptThread, VectorLearner
+from murmura.swarm.script.thread import ScriptThread
 from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode, announce_alone
 
 _LAST_COMPARISON_S: Final = 1.0
@@ -26,12 +27,12 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
     def __init__(
         self,
         context: RunContext,
-        learner: VectorLearner,
+        learner: AttachedLearner,
         thread: ScriptThread,
         monitor: ConsistencyMonitor | None = None,
     ) -> None:
         super().__init__(context)
-        self._learner = learner
+        self._attached = learner
         self._thread = thread
         self._monitor = monitor
         self._exchange: FingerprintExchange | None = None
@@ -50,7 +51,7 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
             self._exchange.check_members()
         return await self._thread.run_batch(record)
 
-    def _model_of(self, learner: Any) -> ModelT:
+    def _model_of(self, learner: AttachedLearner) -> ModelT:
         """Return the script's model as the mode has one."""
         raise NotImplementedError
 
@@ -82,8 +83,14 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         """The model is there already."""
         if self._model is None:
             announce_alone(self._presence)
-            self._model = self._model_of(self._learner)
+            self._model = self._model_of(self._attached)
         return True
+
+    async def _leave_if_interrupted(self, resources: Resources) -> None:
+        """The node cannot interrupt a script's step."""
+
+    async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
+        return False  # the script gets the error
 
     async def drain(self, deadline_s: float) -> None:
         if self._exchange is not None:

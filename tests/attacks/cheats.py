@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 import trio
-from torch import Tensor
 
 from benchmarks.byzantine.attacks import Attack
 from benchmarks.byzantine.verified import FlippedSteps
@@ -28,10 +27,9 @@ from murmura.protocols.verification.statements import sign
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.averaging.exchange import Exchange, _hash, digest_of
 from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
-from murmura.swarm.collective.verified import VerifiedHolder
 from murmura.swarm.verification.kept import Kept
 from murmura.swarm.verification.verifier import Verifier
-from tests.attacks.swarm import SPEC, Kind
+from tests.attacks.swarm import RUN, SPEC, TASK, Kind
 from tests.fakes.signer import SeededSigner
 
 HONEST: Final = tuple(SeededSigner(seed).peer_id for seed in range(4))
@@ -46,48 +44,47 @@ FOOLED: Final = frozenset(HONEST[::2])
 def hands_in(attack: Callable[[], Attack], *, after: int = 0) -> Kind:
     """Hand in something else than was learned, from some round on."""
 
-    class Liar(VerifiedHolder):
-        def __init__(self, *args: Any) -> None:
-            self._attack = attack()
-            super().__init__(*args)
+    def tamper(replica):
+        forge, honest = attack(), replica.outer_gradient
 
-        def outer_gradient(self, fragment: int) -> Tensor:
-            true = super().outer_gradient(fragment)
-            if self.histories[0].version < after * SPEC.local_steps:
+        def outer_gradient(fragment):
+            true = honest(fragment)
+            if replica.histories[0].version < after * SPEC.local_steps:
                 return true
-            return self._attack([true], [self._work_of(peer) for peer in HONEST])[0]
+            return forge([true], [_work_of(replica, peer) for peer in HONEST])[0]
 
-        def _work_of(self, peer: PeerID) -> Tensor:
-            """All samples are public: whoever wants to hide among the honest can compute what they hand in."""
-            line, steps = self.submitted()
-            replayed = self.begin_again(line, peer)
-            assert replayed is not None
-            for _ in range(steps):
-                replayed.train()
-            outcome = replayed.outcome()
-            assert outcome is not None
-            return outcome
+        replica.outer_gradient = outer_gradient
 
-    return Kind(holder=Liar)
+    return Kind(tamper=tamper)
 
 
-class _Mislabelled(VerifiedHolder):
-    def __init__(self, *args: Any) -> None:
-        super().__init__(*args)
-        self._own = FlippedSteps(self._run, self._task, self.learner)
-        self._begin()
+def _work_of(replica, peer):
+    """All samples are public, so an attacker can compute what the honest peers submit."""
+    replayed = replica.inner.begin_again(replica.histories[0].lines[0], peer)
+    for _ in range(replica.inner.own.steps):
+        replayed.train()
+    return replayed.outcome()
 
 
-LEARNS_FALSE_LABELS: Final = Kind(holder=_Mislabelled)
+def _mislabel(replica):
+    replica.inner.own = FlippedSteps(RUN, TASK, replica.learner)
+    replica.take_outer(0)
 
 
-class _FalseDonor(VerifiedHolder):
-    def state(self, fragment: int, *, copy: bool = True) -> tuple[int, Mapping[str, Tensor]]:
-        version, tensors = super().state(fragment, copy=copy)
+LEARNS_FALSE_LABELS: Final = Kind(tamper=_mislabel)
+
+
+def _falsify_state(replica):
+    honest = replica.state
+
+    def state(fragment, *, copy=True):
+        version, tensors = honest(fragment, copy=copy)
         return version, {**tensors, "parameters": tensors["parameters"] + 1.0}
 
+    replica.state = state
 
-GIVES_A_FALSE_MODEL: Final = Kind(holder=_FalseDonor)
+
+GIVES_A_FALSE_MODEL: Final = Kind(tamper=_falsify_state)
 """To newcomers; beside that it does its work."""
 
 
@@ -221,15 +218,14 @@ class _Secretive(Verifier):
         raise Refusal("not-here", "this peer does not have that chunk")
 
 
-class _OtherRounding(VerifiedHolder):
+def _round_otherwise(replica):
     """Its updates are right, but nobody can reproduce their bytes."""
-
-    def outer_gradient(self, fragment: int) -> Tensor:
-        return super().outer_gradient(fragment) * (1 + 1e-6)
+    honest = replica.outer_gradient
+    replica.outer_gradient = lambda fragment: honest(fragment) * (1 + 1e-6)
 
 
 HIDES_A_FALSE_SUM: Final = Kind(averager=_FalseSum, verifier=_Secretive)
-PREVENTS_AUDITS: Final = dataclasses.replace(HIDES_A_FALSE_SUM, holder=_OtherRounding)
+PREVENTS_AUDITS: Final = dataclasses.replace(HIDES_A_FALSE_SUM, tamper=_round_otherwise)
 
 
 class _TwoFaced(Verifier):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import random
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -28,8 +28,10 @@ from murmura.protocols.verification.evidence import Proven, examine_untrusted
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.calls import Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.collective.peer import CollectiveHooks, CollectivePeer
-from murmura.swarm.collective.verified import ROUNDS_MAX, VerifiedHolder, recompute
+from murmura.swarm.collective.assembly import choose_parts, open_peer
+from murmura.swarm.collective.hooks import CollectiveHooks
+from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.mode import RunContext
@@ -70,7 +72,7 @@ _STEP_S = 0.03
 class Kind:
     """What a peer is made of: the product's parts, or one that cheats."""
 
-    holder: type[VerifiedHolder] = VerifiedHolder
+    tamper: Callable[[Replica], None] = lambda replica: None
     verifier: type[Verifier] = Verifier
     averager: type[Averager] = Averager
 
@@ -81,7 +83,7 @@ HONEST = Kind()
 @dataclass(eq=False)
 class Node:
     peer: CollectivePeer
-    holder: VerifiedHolder
+    replica: Replica
     verifier: Verifier
     guard: Guard
     me: PeerID
@@ -144,14 +146,13 @@ class Swarm:
         )  # fmt: skip
         async with open_resources(host, RUN.run_id, **shared, **limits) as resources:
             compute, batches = resources.compute, TASK.batches(0, salt=b"")
-            holder = await compute.run_own(
-                lambda: kind.holder(
-                    Learner(RUN, TASK, batches, seed=RUN.seed), SPEC, RUN, TASK, signer.peer_id
-                )
-            )
+            learner = await compute.run_own(lambda: Learner(RUN, TASK, batches, seed=RUN.seed))
+            parts = await compute.run_own(choose_parts, learner, RUN, signer.peer_id)
+            replica = parts.replica
+            await compute.run_own(kind.tamper, replica)
 
             def judges() -> set[PeerID]:
-                return {node.me for node in self.present if holder.is_used(node.me)}
+                return {node.me for node in self.present if peer.defence.is_used(node.me)}
 
             def note(raw: bytes) -> None:
                 found = examine_untrusted(raw, RUN.run_id, verify_signature)
@@ -159,26 +160,29 @@ class Swarm:
                     proven.append(found)
                     self.ban(found.liar)
 
-            verifier = kind.verifier(
-                RUN.run_id, signer, verify_signature, resources.caller, resources.codec,
-                signed=self.folder / f"signed{seed}", validators=1,
-                steps_max=ROUNDS_MAX * SPEC.local_steps, submitted=holder.submitted,
-                recompute=functools.partial(recompute, holder, compute), proven=note,
-                judges=judges, used=holder.used,
-            )  # fmt: skip
-            averager = kind.averager(
-                signer.peer_id, resources.caller, resources.codec, clips=True, committer=verifier,
-                spec=AVERAGING,
-                rng=random.Random(seed), chunk_elements=500,
-            )  # fmt: skip
-            resources.caller.on_unreachable = averager.lost
+            def verifier(*arguments, **options):
+                """The founders are judges from the start, and may join a round with any work."""
+                for name in ("steps_min", "young", "is_last"):
+                    del options[name]
+                signed = self.folder / f"signed{seed}"
+                options |= {"signed": signed, "proven": note, "judges": judges}
+                return kind.verifier(*arguments, **options)
+
+            def averager(*arguments, committer, **_):
+                return kind.averager(
+                    *arguments, clips=True, committer=committer, spec=AVERAGING,
+                    rng=random.Random(seed), chunk_elements=500,
+                )  # fmt: skip
+
+            defence = functools.partial(parts.defence, verifier=verifier)
 
             async def step(do: Callable[[], Any]) -> Any:
                 await trio.sleep(_STEP_S)
                 return await compute.run_own(do)
 
-            peer = CollectivePeer(
-                context, resources, holder, averager, founds=seed == 0, kept=False, run_batch=step,
+            peer = open_peer(
+                context, resources, replace(parts, defence=defence, averager=averager),
+                founds=seed == 0, kept=False, run_batch=step,
                 hooks=CollectiveHooks(
                     trained=lambda trained: None, evaluated=lambda evaluation: None,
                     averaged=trio.lowlevel.checkpoint, finished=trio.lowlevel.checkpoint,
@@ -190,7 +194,9 @@ class Swarm:
                 await nursery.start(peer.run)
                 scope = nursery.cancel_scope
                 task_status.started(
-                    Node(peer, holder, verifier, guard, signer.peer_id, proven, scope)
+                    Node(
+                        peer, replica, peer.defence.committer, guard, signer.peer_id, proven, scope
+                    )
                 )
 
 

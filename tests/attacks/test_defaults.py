@@ -12,7 +12,8 @@ from murmura.node.create.own_data import OwnData
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
-from murmura.swarm.collective.screening import VOTES_SERVICE
+from murmura.swarm.collective.defences.base import Defence
+from murmura.swarm.collective.defences.screening import VOTES_SERVICE
 from tests.attacks.small_run import small_run, write_text
 
 pytestmark = pytest.mark.trio
@@ -38,7 +39,7 @@ def attacked(run, attack, honest=3, malicious=1, defended=True):
 
     def prepare(role):
         def apply(node):
-            node.peer.screening = node.peer.screening if defended else None
+            node.peer.defence = node.peer.defence if defended else Defence()
             role(node)
 
         return Machine(prepare=apply)
@@ -49,7 +50,7 @@ def attacked(run, attack, honest=3, malicious=1, defended=True):
         while not all(node.peer.finished for node in nodes[:honest]):
             await trio.sleep(0.1)
             for node in nodes[:honest] if defended else ():
-                named.update(row["peer_id"] for row in node.peer.screening.suspects())
+                named.update(row["peer_id"] for row in node.peer.defence.suspects())
         return nodes[:honest], {str(node.me) for node in nodes[honest:]}, named
 
     torch.manual_seed(0)
@@ -58,9 +59,9 @@ def attacked(run, attack, honest=3, malicious=1, defended=True):
 
 
 def assert_one_model(nodes, below):
-    first = nodes[0].holder.outer
+    first = nodes[0].replica.outer
     for node in nodes:
-        torch.testing.assert_close(node.holder.outer.vectors(), first.vectors(), rtol=0, atol=0)
+        torch.testing.assert_close(node.replica.outer.vectors(), first.vectors(), rtol=0, atol=0)
         assert not node.guard.faults()
     assert nodes[0].loss < below
 
@@ -111,7 +112,7 @@ def test_flipped_sums_are_found_although_the_data_differs():
 def test_members_with_very_different_labels_are_not_named():
     nodes, _, named = attacked(skewed(alpha=0.1, steps=300), Attack(), honest=4, malicious=0)
     assert not named
-    assert not any(node.peer.screening.rejected for node in nodes)
+    assert not any(node.peer.defence.rejected for node in nodes)
 
 
 @pytest.mark.parametrize("name", ["scaled", "sums", "claims"])
@@ -151,7 +152,7 @@ def test_a_minority_cannot_reject_a_mean_or_suspend_anybody():
 
 def test_members_without_the_votes_service_delay_nobody():
     def earlier_release(node):
-        node.peer.screening = None
+        node.peer.defence = Defence()
         assert VOTES_SERVICE not in node.peer.wire()
 
     async def script(swarm):
@@ -193,13 +194,13 @@ def test_a_ruined_model_of_the_only_other_peer_is_not_adopted(tmp_path):
         await swarm.until(lambda: sound.peer.core.rounds > 5)
         other.peer.contacts_found(())  # it continues alone, and so gets ahead
         other.learner.idles = True
-        other.holder.outer.parameters.normal_(std=0.3)
-        other.holder.take_outer(0)
+        other.replica.outer.parameters.normal_(std=0.3)
+        other.replica.take_outer(0)
         await swarm.finish([sound])
         return sound, other
 
     sound, other = simulate(small_run(tmp_path, peers_to_start=2), script)
-    assert sound.peer.screening.trust.records[other.me].reason == "its model was refused"
+    assert sound.peer.defence.trust.records[other.me].reason == "its model was refused"
     assert sound.loss < LEARNED
 
 
@@ -225,8 +226,8 @@ def test_unequal_machines_latecomers_and_other_texts_keep_their_say(tmp_path, ki
         await swarm.add(dict(enumerate(machines[3:], 3)))
         while not first.peer.finished:
             await trio.sleep(0.1)
-            assert not any(node.peer.screening.suspects() for node in swarm.nodes)
-        assert not any(node.peer.screening.rejected for node in swarm.nodes)
+            assert not any(node.peer.defence.suspects() for node in swarm.nodes)
+        assert not any(node.peer.defence.rejected for node in swarm.nodes)
         assert len(first.peer.last_group) == 5
 
     simulate(run, script)

@@ -18,8 +18,9 @@ from murmura.node.run.file import read_run_file
 from murmura.protocols.collective import planner
 from murmura.protocols.collective.plan import Standby, to_bytes
 from murmura.protocols.collective.workload import Workload
-from murmura.swarm.collective import holder
-from murmura.swarm.collective.adaptive import AdaptivePeer
+from murmura.swarm.collective.peer import CollectivePeer
+from murmura.swarm.collective.replica import history
+from murmura.swarm.collective.replica import replica as replica
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
 from tests.node.test_collective import finished, play, until
@@ -60,14 +61,18 @@ class Steps:
 @pytest.fixture(autouse=True)
 def steps(monkeypatch):
     steps = Steps()
-    train, timed_step, timed_round = AdaptivePeer._train, Workload.timed_step, Workload.timed_round
+    train, timed_step, timed_round = (
+        CollectivePeer._train,
+        Workload.timed_step,
+        Workload.timed_round,
+    )
 
     async def recorded(peer, wanted):
         steps.positions[peer._context.me] += wanted.work.positions
         await trio.sleep(steps.pause_s(wanted.step))
         await train(peer, wanted)
 
-    monkeypatch.setattr(AdaptivePeer, "_train", recorded)
+    monkeypatch.setattr(CollectivePeer, "_train", recorded)
     monkeypatch.setattr(
         Workload, "timed_step", lambda w, n, *_: timed_step(w, n, steps.sample_s * n, 0.0)
     )
@@ -129,7 +134,7 @@ def test_members_evaluate_the_same_states(tmp_path, steps, monkeypatch):
     write_run(tmp_path, peers=2, evaluate_every=4)
     steps.pause_s, seen = lambda step: 0.1, defaultdict(list)
     monkeypatch.setattr(
-        AdaptivePeer, "_retain", lambda peer, *result: seen[peer].append(result[:2])
+        CollectivePeer, "_retain", lambda peer, *result: seen[peer].append(result[:2])
     )
 
     async def script(world):
@@ -284,7 +289,7 @@ def test_a_malformed_plan_is_refused_and_blamed_on_its_donor(tmp_path, monkeypat
     async def script(world):
         node, first = await start(world, "one")
         await until(first, finished)
-        monkeypatch.setattr(holder, "to_bytes", forge)
+        monkeypatch.setattr(history, "to_bytes", forge)
         joiner, second = await start(world, "two", joins=node)
         status = await until(second, lambda _: joiner.guard.faults())
         assert (status["adoptions"], status["finished"]) == (0, False)

@@ -15,7 +15,7 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.training import TrainingService, build_services
 from murmura.node.run.file import read_run_file
 from murmura.node.services import ServiceGroup
-from murmura.swarm.collective.info import OUTER
+from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
 from tests import virtual_time

@@ -44,9 +44,9 @@ class Run:
         make_startup, open_model = nodes.make_startup, CollectiveMode._open_model
 
         async def recorded(mode, *arguments):
-            holder = await open_model(mode, *arguments)
-            self.opened[mode._context.me] = state_of(holder)
-            return holder
+            replica = await open_model(mode, *arguments)
+            self.opened[mode._context.me] = state_of(replica)
+            return replica
 
         monkeypatch.setattr(CollectiveMode, "_open_model", recorded)
         monkeypatch.setattr(
@@ -114,12 +114,12 @@ class Run:
         return chain
 
 
-def state_of(holder):
+def state_of(replica):
     """Return the step, and the outer state with the local model and its optimizer state."""
-    tensors = {**holder.whole()[1], **holder.outer.private()}
-    if not (holder.spec.is_zeroth_order or hasattr(holder, "worked")):
-        tensors |= {f"own/{name}": tensor for name, tensor in holder.learner.state()[1].items()}
-    return holder.step, {name: tensor.clone() for name, tensor in tensors.items()}
+    tensors = {**replica.whole()[1], **replica.outer.private()}
+    if replica.inner.keeps_progress:
+        tensors |= {f"own/{name}": tensor for name, tensor in replica.learner.state()[1].items()}
+    return replica.step, {name: tensor.clone() for name, tensor in tensors.items()}
 
 
 def assert_same(one, other):

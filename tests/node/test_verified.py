@@ -12,7 +12,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.verification import audit
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import CollectivePeer
-from murmura.swarm.collective.verified import VerifiedHolder
+from murmura.swarm.collective.replica.replica import Replica
 from tests.node.nodes import World, invite_of
 from tests.node.security.test_banning import play
 from tests.node.security.test_evidence import until_banned
@@ -50,13 +50,13 @@ def test_a_liar_is_banned_by_everybody_and_the_others_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     liars: set[PeerID] = set()
-    honest = VerifiedHolder.outer_gradient
+    honest = Replica.outer_gradient
 
-    def outer_gradient(self: VerifiedHolder, fragment: int) -> Tensor:
+    def outer_gradient(self: Replica, fragment: int) -> Tensor:
         true = honest(self, fragment)
-        return -true if self._me in liars else true
+        return -true if self.inner._me in liars else true
 
-    monkeypatch.setattr(VerifiedHolder, "outer_gradient", outer_gradient)
+    monkeypatch.setattr(Replica, "outer_gradient", outer_gradient)
 
     async def script(world: World) -> None:
         first = await world.node(run=world.run_file(RUN))
@@ -88,12 +88,12 @@ def test_a_member_that_cheats_only_in_the_last_round_is_banned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     liars: set[PeerID] = set()
-    honest = VerifiedHolder.outer_gradient
+    honest = Replica.outer_gradient
 
-    def outer_gradient(self: VerifiedHolder, fragment: int) -> Tensor:
-        return honest(self, fragment) * (-1 if self._me in liars else 1)
+    def outer_gradient(self: Replica, fragment: int) -> Tensor:
+        return honest(self, fragment) * (-1 if self.inner._me in liars else 1)
 
-    monkeypatch.setattr(VerifiedHolder, "outer_gradient", outer_gradient)
+    monkeypatch.setattr(Replica, "outer_gradient", outer_gradient)
     monkeypatch.setattr(audit, "draw_pairs", lambda *args, **named: {})  # no lucky draw
     step, arrived, everybody = CollectivePeer._train, set(), trio.Event()
 

@@ -16,8 +16,8 @@ from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec
 from murmura.swarm.averaging.codecs import CODECS, codec_of_means
-from murmura.swarm.collective.layout import Fragments
 from murmura.swarm.collective.methods import method_named
+from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.optimizers import optimizer_of
 from murmura.swarm.learner.perturbation import Perturbation

@@ -4,17 +4,18 @@ import pytest
 import torch
 
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.holder import History, Holder
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.hosting.errors import NonFiniteError
-from tests.swarm.collective.test_holder import born
 from tests.swarm.collective.test_peer import play
+from tests.swarm.collective.test_replica import born
 from tests.swarm.resident import Allocations, treat_as_large
 
 ADAPTIVE = CollectiveSpec(recipe="pretraining")
 
 
-def vectors(holder):
-    return torch.stack([holder.learner.flat, *holder.outer.vectors().values()])
+def vectors(replica):
+    return torch.stack([replica.learner.flat, *replica.outer.vectors().values()])
 
 
 @pytest.mark.parametrize(
@@ -23,7 +24,7 @@ def vectors(holder):
 def test_blocks_give_the_same_bits(spec, tmp_path, monkeypatch):
     def outcome(alone):
         donor, joiner = (
-            Holder(born().learner, spec, folder=tmp_path, spare_bytes=0) for _ in range(2)
+            Replica(born().learner, spec, folder=tmp_path, spare_bytes=0) for _ in range(2)
         )
         for step in range(4):
             fragment = step % spec.fragments
@@ -46,30 +47,30 @@ def test_blocks_give_the_same_bits(spec, tmp_path, monkeypatch):
 @pytest.mark.parametrize("index", [0, 1000, -1])
 def test_a_bad_value_in_any_block_changes_nothing(index, monkeypatch):
     treat_as_large(monkeypatch)
-    holder = Holder(born().learner, ADAPTIVE)
-    holder.train(0)
-    before, bad = vectors(holder), holder.propose(0) + 1
+    replica = Replica(born().learner, ADAPTIVE)
+    replica.train(0)
+    before, bad = vectors(replica), replica.propose(0) + 1
     bad[index] = torch.inf
     with pytest.raises(NonFiniteError):
-        holder.apply(0, bad, History(1), overlapped=True, last=False)
+        replica.apply(0, bad, History(1), overlapped=True, last=False)
     with pytest.raises(NonFiniteError):
-        holder.adopt(0, {"parameters": before[0], "momentum": bad}, History(1))
-    assert torch.equal(vectors(holder), before)
+        replica.adopt(0, {"parameters": before[0], "momentum": bad}, History(1))
+    assert torch.equal(vectors(replica), before)
 
 
 @pytest.mark.parametrize(("spare_bytes", "count"), [(1 << 30, 1), (0, 0)])
 def test_at_most_the_outer_gradient_is_allocated(spare_bytes, count, tmp_path, monkeypatch):
     treat_as_large(monkeypatch)
-    holder = Holder(born().learner, ADAPTIVE, folder=tmp_path, spare_bytes=spare_bytes)
-    mean, state, whole = holder.outer_gradient(0), holder.state(0)[1], holder.whole()[1]
+    replica = Replica(born().learner, ADAPTIVE, folder=tmp_path, spare_bytes=spare_bytes)
+    mean, state, whole = replica.outer_gradient(0), replica.state(0)[1], replica.whole()[1]
     with Allocations(above=len(mean) // 2) as allocations:
-        holder.propose(0)
-        holder.apply(0, mean, History(1), overlapped=True, last=False)
-        holder.adopt(0, state, History(2))
-        holder.load(whole, [History(3)])
-        holder.state(0, copy=False)
-        holder.live()
-        holder.best()
+        replica.propose(0)
+        replica.apply(0, mean, History(1), overlapped=True, last=False)
+        replica.adopt(0, state, History(2))
+        replica.load(whole, [History(3)])
+        replica.state(0, copy=False)
+        replica.live()
+        replica.best()
     assert allocations.sizes == [len(mean)] * count
 
 

@@ -9,7 +9,7 @@ import torch
 
 from benchmarks.methods.plugins import load_example
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.layout import Fragments
+from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import FlatLayout
 
 lgreco = SimpleNamespace(**load_example("lgreco_method"))

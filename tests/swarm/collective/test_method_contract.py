@@ -16,15 +16,16 @@ from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.codecs import CODECS, codec_of_means, decode_untrusted
 from murmura.swarm.calls import WireTensor
 from murmura.swarm.collective import methods
-from murmura.swarm.collective.holder import History, Holder
 from murmura.swarm.collective.methods import method_named
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
 from tests.attacks.small_run import small_run
 from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
-from tests.swarm.collective.test_holder import born
 from tests.swarm.collective.test_one_byte import ONE_BYTE, SLOWLY_LEARNED
+from tests.swarm.collective.test_replica import born
 
 pytestmark = pytest.mark.trio
 Median = load_example("median_method")["Median"]
@@ -50,23 +51,23 @@ def learned(run):
     return SLOWLY_LEARNED if run.table.is_zeroth_order else LEARNED
 
 
-def own_part(holder):
-    own = OwnModel(None, "own", steps=100, unix_s=float, extra=holder.outer.private())
-    return own.part(holder.learner, OwnNote())
+def own_part(replica):
+    own = OwnModel(None, "own", steps=100, unix_s=float, extra=replica.outer.private())
+    return own.part(replica.learner, OwnNote())
 
 
 def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(run):
     async def script(swarm):
         first, _, killed = await swarm.add(dict.fromkeys(range(3), Machine()))
         await swarm.until(lambda: first.peer.core.step == 22)
-        outer, own = killed.holder.whole()[1], own_part(killed.holder).snapshot()[1]
+        outer, own = killed.replica.whole()[1], own_part(killed.replica).snapshot()[1]
         swarm.kill(killed)
 
-        def restore(holder):
-            holder.load(outer, killed.holder.histories)
-            own_part(holder).load(own)
-            holder.step = killed.holder.step
-            torch.testing.assert_close(holder.outer.private(), killed.holder.outer.private())
+        def restore(replica):
+            replica.load(outer, killed.replica.histories)
+            own_part(replica).load(own)
+            replica.step = killed.replica.step
+            torch.testing.assert_close(replica.outer.private(), killed.replica.outer.private())
 
         await swarm.until(lambda: first.peer.core.step >= 37)
         (resumed,) = await swarm.add({2: Machine(restore=restore)})
@@ -74,7 +75,7 @@ def test_peers_that_join_late_or_resume_after_a_kill_end_with_the_same_weights(r
         await swarm.add({3: Machine()})
         await swarm.finish(swarm.nodes)
         assert len(first.peer.last_group) == 4
-        assert resumed.peer.replay.rounds_replayed >= 3
+        assert resumed.peer.sync.replay.rounds_replayed >= 3
         assert STATE_SERVICE not in resumed.peer._caller.statistics().services
         assert_one_model(swarm.nodes, learned(run))
 
@@ -101,22 +102,24 @@ def test_compression_is_not_taken_for_an_attack(run, tmp_path):
 
 @first_order
 def test_private_state_changes_only_when_a_round_counts(run):
-    holder = Holder(born().learner, run.table)
-    holder.train(0)
-    missed = holder.propose(0).clone()
-    assert not any(vector.any() for vector in holder.outer.private().values())
-    assert torch.equal(holder.propose(0), missed)
-    holder.apply(0, missed, History(version=1), overlapped=False, last=False)
-    assert all(vector.any() for vector in holder.outer.private().values())
+    replica = Replica(born().learner, run.table)
+    replica.train(0)
+    missed = replica.propose(0).clone()
+    assert not any(vector.any() for vector in replica.outer.private().values())
+    assert torch.equal(replica.propose(0), missed)
+    replica.apply(0, missed, History(version=1), overlapped=False, last=False)
+    assert all(vector.any() for vector in replica.outer.private().values())
 
 
 @first_order
 def test_a_peer_alone_loses_nothing_to_compression(run):
-    holder = Holder(born().learner, run.table)
-    holder.train(0)
-    trained = holder.learner.flat.clone()
-    holder.apply(0, holder.propose(0, alone=True), History(version=1), overlapped=False, last=True)
-    torch.testing.assert_close(holder.outer.parameters, trained)
+    replica = Replica(born().learner, run.table)
+    replica.train(0)
+    trained = replica.learner.flat.clone()
+    replica.apply(
+        0, replica.propose(0, alone=True), History(version=1), overlapped=False, last=True
+    )
+    torch.testing.assert_close(replica.outer.parameters, trained)
 
 
 @pytest.mark.parametrize("members", [1, 3, 64])

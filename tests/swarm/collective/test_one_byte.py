@@ -19,8 +19,8 @@ from murmura.protocols.run import AdamWSpec
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.averaging.exchange import _hash
-from murmura.swarm.collective.holder import History
-from murmura.swarm.collective.mode import new_holder
+from murmura.swarm.collective.assembly import choose_parts
+from murmura.swarm.collective.replica.history import History
 from murmura.swarm.hosting.schedule import exact_cos
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.measure import measure
@@ -43,7 +43,8 @@ ME, SEED = PeerID(b"this peer"), bytes(range(16))
 
 def born(run=ONE_BYTE):
     task = open_task(run)
-    return new_holder(Learner(run, task, task.batches(0, salt=b""), seed=run.seed), run, ME)
+    learner = Learner(run, task, task.batches(0, salt=b""), seed=run.seed)
+    return choose_parts(learner, run, ME).replica
 
 
 def with_table(**keys):
@@ -72,12 +73,12 @@ def test_directions_are_bits_of_philox(direction):
 
 
 def test_an_outer_step_has_the_same_bits_on_every_machine():
-    holder = born()
-    holder.outer.parameters.copy_(torch.arange(len(holder.outer.parameters)) / 1024)
+    replica = born()
+    replica.outer.parameters.copy_(torch.arange(len(replica.outer.parameters)) / 1024)
     levels = torch.tensor([127.0, -3, 0, 55, -90, 1, 2, -127, 0, 0])
     history = History(35, (SEED,), (b"first", b"second"))
-    holder.apply(0, levels, history, overlapped=False, last=False)
-    assert hashlib.sha256(bytes_of(holder.outer.parameters)).hexdigest()[:16] == "ed0afb826bdf7df6"
+    replica.apply(0, levels, history, overlapped=False, last=False)
+    assert hashlib.sha256(bytes_of(replica.outer.parameters)).hexdigest()[:16] == "ed0afb826bdf7df6"
 
 
 @given(st.floats(0.0, math.pi))
@@ -86,36 +87,36 @@ def test_the_schedule_has_a_true_cosine(angle):
 
 
 def test_a_proposal_is_the_gradient_along_this_peers_directions():
-    holder, model = born(), born(EARLIER).learner
+    replica, model = born(), born(EARLIER).learner
     seed, span = seed_of(History().lines[0], member_name(ME)), slice(0, len(model.flat))
     slopes = []
     for step in range(5):
-        holder.train(step)
+        replica.train(step)
         model.hosted.reset_gradient()
-        _, gradient = model._differentiate(holder.learner.batches(step))
+        _, gradient = model._differentiate(replica.learner.batches(step))
         slopes.append(gradient @ Perturbation.along(seed, step, 1.0)[span])
     expected = 127 * torch.stack(slopes) / torch.stack(slopes).abs().max()
-    torch.testing.assert_close(holder.propose(0), expected, atol=3, rtol=0)
+    torch.testing.assert_close(replica.propose(0), expected, atol=3, rtol=0)
 
 
 def test_steps_leave_the_parameters_exact_and_allocate_no_gradient_or_optimizer_state():
-    holder = born()
+    replica = born()
     for step in range(7):
-        holder.train(step)
-    assert torch.equal(holder.learner.flat, holder.outer.parameters)
-    assert holder.learner.hosted._gradient is None
-    assert {name.partition("/")[0] for name in holder.learner.state()[1]} == {"parameters", "step"}
-    assert list(holder.outer.vectors()) == ["parameters"]
+        replica.train(step)
+    assert torch.equal(replica.learner.flat, replica.outer.parameters)
+    assert replica.learner.hosted._gradient is None
+    assert {name.partition("/")[0] for name in replica.learner.state()[1]} == {"parameters", "step"}
+    assert list(replica.outer.vectors()) == ["parameters"]
 
 
 def test_slopes_survive_a_missed_round_but_not_a_change_of_state():
-    holder = born()
-    holder.train(0)
-    assert holder.propose(0).abs().tolist() == [127, 0, 0, 0, 0]
-    holder.train(1)
-    assert holder.propose(0).count_nonzero() == 2
-    holder.adopt(0, holder.state(0)[1], History(5, (SEED,)))
-    assert not holder.propose(0).any()
+    replica = born()
+    replica.train(0)
+    assert replica.propose(0).abs().tolist() == [127, 0, 0, 0, 0]
+    replica.train(1)
+    assert replica.propose(0).count_nonzero() == 2
+    replica.adopt(0, replica.state(0)[1], History(5, (SEED,)))
+    assert not replica.propose(0).any()
 
 
 @given(st.lists(st.integers(-127, 127), min_size=4, max_size=4))
@@ -150,7 +151,7 @@ def run_with_a_forger(forge):
     run = with_table(peers_to_start=3)
     first, second, forger = simulate(replace(run, training=replace(run.training, steps=20)), script)
     assert first.peer.core.rounds
-    assert torch.equal(first.holder.outer.parameters, second.holder.outer.parameters)
+    assert torch.equal(first.replica.outer.parameters, second.replica.outer.parameters)
     return first, second, forger
 
 
@@ -198,7 +199,7 @@ def test_joining_peers_replay_the_whole_run_and_download_no_parameters():
         (third,) = await swarm.add({2: Machine()})
         await swarm.finish(swarm.nodes)
         for node in (second, third):
-            assert node.peer.replay.rounds_replayed >= 12
+            assert node.peer.sync.replay.rounds_replayed >= 12
             assert STATE_SERVICE not in node.peer._caller.statistics().services
         assert third.peer.payload_bytes == 2 * 5 * third.peer.core.rounds > 0
         assert_one_model(swarm.nodes, SLOWLY_LEARNED)

@@ -9,7 +9,7 @@ import torch
 
 from murmura.protocols.collective.fragments import cut
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.outer import Fragments, Outer
+from murmura.swarm.collective.methods.diloco import Fragments, Outer
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.flat import FlatLayout
 

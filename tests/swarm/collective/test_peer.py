@@ -28,9 +28,14 @@ from murmura.protocols.state_calls import STATE_SERVICE, StateCall
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.calls import Caller, CallError, Guard, Rates
 from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.collective.holder import History, Holder
-from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectiveHooks, CollectivePeer
-from murmura.swarm.learner.learner import Learner, TrainedBatch
+from murmura.swarm.collective.assembly import open_peer, parts_around
+from murmura.swarm.collective.defences.base import Defence
+from murmura.swarm.collective.hooks import CollectiveHooks
+from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectivePeer
+from murmura.swarm.collective.replica.history import History
+from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Evaluation, open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
@@ -72,7 +77,7 @@ class Faulty(Averager):
 @dataclasses.dataclass(eq=False)
 class Node:
     peer: CollectivePeer
-    holder: Holder
+    replica: Replica
     averager: Faulty
     guard: Guard
     me: PeerID
@@ -84,7 +89,7 @@ class Node:
         return self.peer.core.finished and self.peer.core._job is None
 
     def outer(self) -> Tensor:
-        return self.holder.outer.parameters
+        return self.replica.outer.parameters
 
 
 class Scene:
@@ -140,21 +145,19 @@ class Scene:
             learner = await resources.compute.run_own(
                 lambda: Learner(RUN, TASK, batches, seed=RUN.seed)
             )
-            holder = Holder(learner, RUN.settings(CollectiveSpec))
+            replica = Replica(learner, RUN.settings(CollectiveSpec))
 
             async def step(do: Callable[[], Any]) -> Any:
                 await self.go.wait()
                 await trio.sleep(self.step_s)
                 return await resources.compute.run_own(do)
 
-            averager = Faulty(
-                signer.peer_id, resources.caller, resources.codec,
-                spec=AveragingSpec(gather_floor_s=0.2, gather_ceiling_s=0.8, answer_s=0.5),
-                rng=random.Random(seed),
-            )  # fmt: skip
-            resources.caller.on_unreachable = averager.lost
-            peer = CollectivePeer(
-                context, resources, holder, averager,
+            def averager(*arguments, rng, **_):
+                spec = AveragingSpec(gather_floor_s=0.2, gather_ceiling_s=0.8, answer_s=0.5)
+                return Faulty(*arguments, spec=spec, rng=rng)
+
+            peer = open_peer(
+                context, resources, dataclasses.replace(parts_around(replica), averager=averager),
                 founds=founds, kept=False, run_batch=step,
                 hooks=CollectiveHooks(
                     trained=_ignore, evaluated=looks.append, averaged=trio.lowlevel.checkpoint,
@@ -166,7 +169,15 @@ class Scene:
                 await nursery.start(peer.run)
                 await Endpoints(host, RUN.run_id, **shared, **limits).open(peer.wire())
                 task_status.started(
-                    Node(peer, holder, averager, guard, signer.peer_id, looks, nursery.cancel_scope)
+                    Node(
+                        peer,
+                        replica,
+                        peer.averager,
+                        guard,
+                        signer.peer_id,
+                        looks,
+                        nursery.cancel_scope,
+                    )
                 )
 
 
@@ -196,7 +207,7 @@ def test_peers_end_with_the_same_outer_parameters_which_have_learned(tmp_path: P
         scene.go.set()
         await scene.until(lambda: one.finished and other.finished)
         assert torch.equal(one.outer(), other.outer())
-        assert torch.equal(one.holder.learner.flat, one.outer())
+        assert torch.equal(one.replica.learner.flat, one.outer())
         before = TASK.evaluate(TASK.build(RUN.seed))
         assert one.looks[-1].loss < before.loss / 2
         assert not any(one.guard.faults().values())
@@ -240,7 +251,7 @@ def test_a_mean_that_is_not_finite_changes_nothing(tmp_path: Path) -> None:
     async def script(scene: Scene) -> None:
         one, other = await scene.pair()
         for node in (one, other):
-            node.peer.screening = None  # as in a verified run; with it, each would continue alone
+            node.peer.defence = Defence()  # with screening, each would continue alone
             node.averager.change = lambda mean: mean * float("inf")
         before = one.outer().clone()
         scene.go.set()
@@ -283,11 +294,11 @@ def test_an_outer_state_of_a_step_that_the_run_has_not_is_not_adopted(tmp_path: 
         lines = (b"x" * 16, FIRST_LINE)
         for index, fragment in enumerate(liar.peer.core.fragments):
             fragment.version, fragment.lines = 1 << 40, lines
-            liar.holder.histories[index] = History(1 << 40, lines)
+            liar.replica.histories[index] = History(1 << 40, lines)
         late = await scene.add(1)
-        await scene.until(lambda: bool(late.guard.faults()) or bool(late.holder.version))
+        await scene.until(lambda: bool(late.guard.faults()) or bool(late.replica.version))
         assert late.guard.faults().get(liar.me)
-        assert late.holder.version == 0
+        assert late.replica.version == 0
         assert late.peer.core.progress.adoptions == 0
 
     play(tmp_path, script)

@@ -10,9 +10,9 @@ from benchmarks.virtual.swarm import Machine, simulate
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.collective import replay
-from murmura.swarm.collective.holder import Holder
+from murmura.swarm.collective.replica.replica import Replica
 from tests.attacks.test_defaults import EARLIER, assert_one_model
-from tests.swarm.collective.test_holder import born
+from tests.swarm.collective.test_replica import born
 
 
 @pytest.mark.trio
@@ -31,12 +31,12 @@ def test_a_peer_joins_although_its_download_takes_longer_than_a_round(codec, fra
         first, *_ = await swarm.add(dict.fromkeys(range(3), slow))
         await swarm.until(lambda: first.peer.core.step >= 20)
         round_s = trio.current_time() / (20 / table.local_steps)
-        state_bytes = sum(vector.nbytes for vector in first.holder.outer.vectors().values())
+        state_bytes = sum(vector.nbytes for vector in first.replica.outer.vectors().values())
         assert state_bytes / fragments / slow.upload_bytes_s > round_s
         (late,) = await swarm.add({3: slow})
         await swarm.finish(swarm.nodes)
         assert STATE_SERVICE in late.peer._caller.statistics().services
-        assert late.peer.replay.rounds_replayed
+        assert late.peer.sync.replay.rounds_replayed
         assert late.peer.core.rounds >= 10 * fragments
         assert_one_model(swarm.nodes, below=1.0)  # it starts at 2.3
 
@@ -49,8 +49,8 @@ def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method)
     run = replace(EARLIER, table=replace(EARLIER.table, method=method, peers_to_start=2))
 
     def initialize_differently(node):
-        node.holder.outer.parameters.mul_(2)
-        node.holder.take_outer(0)
+        node.replica.outer.parameters.mul_(2)
+        node.replica.take_outer(0)
 
     async def script(swarm):
         first, _ = await swarm.add(dict.fromkeys(range(2), Machine()))
@@ -72,16 +72,16 @@ def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method)
     ],
 )
 def test_rounds_are_kept_only_if_they_are_small(monkeypatch, method, codec, room, expected):
-    holder = Holder(born().learner, CollectiveSpec(method=method, codec=codec))
-    monkeypatch.setattr(replay, "_ROOM_BYTES", room * len(holder.outer.parameters))
-    assert replay.can_replay(holder) == expected
+    replica = Replica(born().learner, CollectiveSpec(method=method, codec=codec))
+    monkeypatch.setattr(replay, "_ROOM_BYTES", room * len(replica.outer.parameters))
+    assert replay.can_replay(replica) == expected
 
 
 def test_a_copy_of_the_outer_state_treats_running_statistics_alike():
-    holder = Holder(born().learner, CollectiveSpec())
-    layout = holder.learner.hosted.layout
-    holder.outer.has_statistics([layout.pieces[0].name], layout)
-    copied = holder.outer_copy()
-    for outer in (holder.outer, copied):
+    replica = Replica(born().learner, CollectiveSpec())
+    layout = replica.learner.hosted.layout
+    replica.outer.has_statistics([layout.pieces[0].name], layout)
+    copied = replica.outer.shared_copy()
+    for outer in (replica.outer, copied):
         outer.step(0, torch.ones_like(outer.parameters))
-    assert torch.equal(copied.parameters, holder.outer.parameters)
+    assert torch.equal(copied.parameters, replica.outer.parameters)

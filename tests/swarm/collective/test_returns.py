@@ -45,7 +45,7 @@ def finished(*volunteers):
 
 
 def parameters(volunteer):
-    return volunteer.holder.outer.parameters.clone()
+    return volunteer.replica.outer.parameters.clone()
 
 
 def warnings(volunteer):
@@ -54,7 +54,7 @@ def warnings(volunteer):
 
 async def together(world, step=16):
     a, b, c = start(world, 0, 1, 2)
-    await until(lambda: a.version >= step and len(a.holder.histories[0].members) == 3)
+    await until(lambda: a.version >= step and len(a.replica.histories[0].members) == 3)
     return a, b, c
 
 
@@ -72,7 +72,7 @@ async def outrun(a, b, c, *, until_step=STEPS):
 async def return_together(b, c):
     b.start()
     c.start()
-    await until(lambda: b.holder and b.mode.detail().get("group") == 2)
+    await until(lambda: b.replica and b.mode.detail().get("group") == 2)
 
 
 def falsify(volunteer, change):
@@ -80,9 +80,9 @@ def falsify(volunteer, change):
     volunteer.start()
     resume = volunteer.mode._resume
 
-    async def tampered(holder, resources):
-        await resume(holder, resources)
-        change(holder)
+    async def tampered(replica, resources):
+        await resume(replica, resources)
+        change(replica)
         return True
 
     volunteer.mode._resume = tampered
@@ -105,14 +105,14 @@ def test_two_stale_members_adopt_the_model_that_a_third_has_finished(files, kind
     in_world(setting_of(kind, 1, files), script)
 
 
-def claim_the_end(holder):
-    history = holder.histories[0]
+def claim_the_end(replica):
+    history = replica.histories[0]
     plan = replace(history.plan, version=STEPS)
-    holder.histories = [replace(history, version=STEPS, lines=(b"x" * 16,), plan=plan)]
+    replica.histories = [replace(history, version=STEPS, lines=(b"x" * 16,), plan=plan)]
 
 
-def ruin(holder):
-    holder.outer.parameters.normal_(std=0.1, generator=torch.Generator().manual_seed(0))
+def ruin(replica):
+    replica.outer.parameters.normal_(std=0.1, generator=torch.Generator().manual_seed(0))
 
 
 @pytest.mark.parametrize("fault", ["false version", pytest.param("ruined", marks=guard)])
@@ -124,10 +124,10 @@ def test_a_false_version_or_a_ruined_model_gets_nowhere(files, fault):
         else:
             await a.stop()
         falsify(a, ruin if fault == "ruined" else claim_the_end)
-        await until(lambda: a.holder and a.mode.detail().get("adoptions"), seconds=120)
+        await until(lambda: a.replica and a.mode.detail().get("adoptions"), seconds=120)
         assert max(a.version, b.version, c.version) < STEPS / 2
         assert not finished(a)
-        await until(lambda: len(b.holder.histories[0].members) == 3, seconds=300)
+        await until(lambda: len(b.replica.histories[0].members) == 3, seconds=300)
 
     in_world(setting_of("shared", 2, files), script)
 
@@ -173,7 +173,7 @@ def test_in_a_verified_run_the_majority_prevails_and_the_work_left_behind_is_kep
         model = await outrun(a, b, c, until_step=48)
         a.start()
         switched = a.mode._context.contributions.switch_lineage = mock.Mock()
-        await until(lambda: a.holder and a.mode.detail().get("adoptions"), seconds=120)
+        await until(lambda: a.replica and a.mode.detail().get("adoptions"), seconds=120)
         switched.assert_called_once_with(parted_at=parted_at, step=a.version)
         (row,) = a.mode.detail()["abandoned"]
         assert a.mode.progress().held_out_loss is None, "it was that of the abandoned model"
@@ -182,11 +182,11 @@ def test_in_a_verified_run_the_majority_prevails_and_the_work_left_behind_is_kep
         await trio.sleep(5)
         await a.kill()
         a.start()
-        await until(lambda: a.holder and a.mode.detail().get("abandoned"))
+        await until(lambda: a.replica and a.mode.detail().get("abandoned"))
         assert a.version < 48, "it resumes from the adopted state"
         assert "`murmura amend --rewind 48`" in warnings(a)
 
-        views = a.holder.learner.hosted.layout.views(model)
+        views = a.replica.learner.hosted.layout.views(model)
         step, sha256 = capture(a.store, None, 48)
         rewound = load_file(parameters_file(a.store.folder, sha256))
         assert step == 48
@@ -219,13 +219,13 @@ def murmura(*words, fails=False):
 def test_a_member_whose_bits_differ_repairs_them(files, kind, step):
     async def script(world):
         a, b, c = await together(world, step)
-        a.holder.outer.parameters[7] *= 1 + 2**-10
+        a.replica.outer.parameters[7] *= 1 + 2**-10
         await until(lambda: finished(a, b, c) and a.mode.detail()["repairs"])
         await trio.sleep(30)
         assert [each.mode.detail()["repairs"] for each in (a, b, c)] == [1, 0, 0]
         await a.kill()
         a.start()
-        await until(lambda: a.holder)
+        await until(lambda: a.replica)
         assert torch.equal(parameters(a), parameters(b)), "its checkpoint is repaired too"
 
     in_world(setting_of(kind, 5, files), script)
@@ -245,6 +245,6 @@ def test_members_with_their_own_data_do_not_wait_out_a_joiner(files, after_s):
             await until(lambda version=version: a.version >= version)
             times.append(trio.current_time())
         assert max(later - earlier for earlier, later in itertools.pairwise(times)) < 20
-        assert len(a.holder.histories[0].members) == 3
+        assert len(a.replica.histories[0].members) == 3
 
     in_world(setting_of("own data", 6, files), script)

@@ -3,7 +3,7 @@ import torch
 
 from benchmarks.methods.plugins import load_example
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.layout import Fragments
+from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import FlatLayout
 
 BLOCK, KEPT, TopK, SparseLoCo = map(

@@ -4,7 +4,7 @@ import pytest
 
 from murmura.node.assembly.pace import Pace as NodePace
 from murmura.protocols.collective.recipe import Cost
-from murmura.swarm.collective.throughput import Throughput
+from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.mode import Progress
 

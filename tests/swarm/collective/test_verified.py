@@ -8,17 +8,17 @@ import pytest
 import torch
 
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.verified import VerifiedHolder
+from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
-from tests.attacks.swarm import RUN, SPEC, TASK, Node, Swarm, play
+from tests.attacks.swarm import RUN, TASK, Node, Swarm, play
 from tests.fakes.signer import SeededSigner
 
 pytestmark = pytest.mark.trio
 
 
 def vectors_kept(node: Node) -> float:
-    vectors = float(len(node.holder._bases))
+    vectors = float(len(node.replica.inner._bases))
     for kept in node.verifier._kept.values():
         received = sum(chunk.data.nbytes for chunk in kept.received.values())
         vectors += 1 + (kept.mean is not None) + received / kept.vector.nbytes
@@ -50,8 +50,8 @@ def test_a_newcomer_counts_after_its_probation_and_all_agree_on_it(tmp_path: Pat
         swarm.meet()
         newcomer = swarm.nodes[3]
         await swarm.until(lambda: newcomer.peer.core.rounds >= 1)
-        assert not newcomer.holder.is_used(newcomer.me)
-        await swarm.until(lambda: newcomer.holder.is_used(newcomer.me))
+        assert not newcomer.peer.defence.is_used(newcomer.me)
+        await swarm.until(lambda: newcomer.peer.defence.is_used(newcomer.me))
         assert newcomer.peer.core.rounds >= 3
         await swarm.until(lambda: sum(node.verifier.core.checks for node in swarm.nodes) >= 8)
         assert not any(node.proven or node.guard.faults() for node in swarm.nodes)
@@ -62,19 +62,19 @@ def test_a_newcomer_counts_after_its_probation_and_all_agree_on_it(tmp_path: Pat
 def test_whoever_recomputes_has_the_same_bytes(tmp_path: Path) -> None:
     one, other = SeededSigner(1).peer_id, SeededSigner(2).peer_id
 
-    def holder(me: PeerID) -> VerifiedHolder:
+    def replica(me: PeerID):
         batches = TASK.batches(0, salt=b"")
-        return VerifiedHolder(Learner(RUN, TASK, batches, seed=RUN.seed), SPEC, RUN, TASK, me)
+        return choose_parts(Learner(RUN, TASK, batches, seed=RUN.seed), RUN, me).replica
 
-    worker, validator = holder(one), holder(other)
+    worker, validator = replica(one), replica(other)
     for step in range(5):
         worker.train(step)
     worker.roll_back()  # what it did before must leave no trace
     for step in range(3):
         worker.train(step)
         validator.train(step)
-    line, steps = worker.submitted()
-    replayed = validator.begin_again(line, one)
+    line, steps = worker.histories[0].lines[0], worker.inner.own.steps
+    replayed = validator.inner.begin_again(line, one)
     assert replayed is not None
     for _ in range(steps):
         replayed.train()
@@ -82,4 +82,4 @@ def test_whoever_recomputes_has_the_same_bytes(tmp_path: Path) -> None:
     assert outcome is not None
     assert torch.equal(outcome, worker.outer_gradient(0))
     assert not torch.equal(outcome, validator.outer_gradient(0)), "each has samples of its own"
-    assert validator.begin_again(b"another line", one) is None
+    assert validator.inner.begin_again(b"another line", one) is None

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 
 from murmura.node.cli import main
-from murmura.swarm.collective.verified import VerifiedHolder
+from murmura.swarm.collective.replica.replica import Replica
 
 _LOUD: Final = 10.0
 
@@ -43,12 +43,12 @@ HABITS: Final[dict[str, Callable[[Tensor], Tensor]]] = {
 
 def lie(habit: str) -> None:
     """Have this process hand in what the habit makes of the truth."""
-    honest = VerifiedHolder.outer_gradient
+    honest = Replica.outer_gradient
 
-    def outer_gradient(self: VerifiedHolder, fragment: int) -> Tensor:
+    def outer_gradient(self: Replica, fragment: int) -> Tensor:
         return HABITS[habit](honest(self, fragment))
 
-    VerifiedHolder.outer_gradient = outer_gradient  # type: ignore[assignment, method-assign]
+    Replica.outer_gradient = outer_gradient  # type: ignore[method-assign]
 
 
 if __name__ == "__main__":

@@ -308,7 +308,7 @@ class SimulatedSwarm:
             self._later(peer, 0.0, lambda: ModelFailed(self._now_s, donor.name))
             return
         measured = peer.models.measure(vector, None)
-        loss, own_loss = peer.models.try_out(vector)
+        loss, own_loss = peer.models.try_out(vector) or (0.0, 0.0)
         handle = next(self._handles)
         peer.models.received[handle] = Received(donor.name, vector, measured)
         self._later(

@@ -32,8 +32,8 @@ from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.inputs import Inputs, size_of
 from murmura.swarm.averaging.parts import chunk_spans
 from murmura.swarm.averaging.sketch import BUCKETS, Sketcher
-from murmura.swarm.collective.drift import Drift, compare
-from murmura.swarm.collective.scoring import Scorer
+from murmura.swarm.collective.defences.drift import Drift, compare
+from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.hosting import spool
 
 _BIASED: Final = Fault("its updates are unlike the other members'")

@@ -18,9 +18,10 @@ from torch import Tensor
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.averaging.codecs import BlockCodec
-from murmura.swarm.collective.layout import Fragments, Layout
+from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.progress import advance
 
 
@@ -36,6 +37,8 @@ class OuterMethod(ABC):
 
     codec: BlockCodec | None = None
     """Encodes proposals and means. None takes the run's `collective.codec`."""
+    spool_folder: Path | None = None
+    """A directory for large temporary vectors."""
 
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         self.fragments = fragments
@@ -110,7 +113,7 @@ class OuterMethod(ABC):
             spool.copy_into(vector, self.vectors()[name])
         return copied
 
-    def has_statistics(self, names: Collection[str], layout: Layout) -> None:
+    def has_statistics(self, names: Collection[str], layout: FlatLayout) -> None:
         """These tensors are running statistics: they become the peers' mean, without rate or momentum."""
         self._statistics = torch.zeros_like(self.parameters, dtype=torch.bool)  # (n,)
         for piece in layout.pieces:

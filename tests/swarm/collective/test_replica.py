@@ -7,7 +7,7 @@ import torch
 
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.collective.holder import Holder
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.learner.learner import Learner
 from tests.swarm.collective.test_peer import RUN, TASK
 
@@ -15,17 +15,17 @@ SPEC = RUN.settings(CollectiveSpec)
 SCHEDULE = Schedule(SPEC.fragments, SPEC.local_steps, RUN.training.steps)
 
 
-def born() -> Holder:
-    return Holder(Learner(RUN, TASK, TASK.batches(0, salt=b""), seed=RUN.seed), SPEC)
+def born() -> Replica:
+    return Replica(Learner(RUN, TASK, TASK.batches(0, salt=b""), seed=RUN.seed), SPEC)
 
 
-def again(before: Holder, *, settled: bool) -> Holder:
+def again(before: Replica, *, settled: bool) -> Replica:
     """Return a peer that has loaded what another life of it has written."""
-    holder = born()
+    replica = born()
     trained, tensors = before.learner.snapshot()
-    holder.learner.load(tensors, trained=trained)
-    holder.resume_local(SCHEDULE, 0, settled=settled)
-    return holder
+    replica.learner.load(tensors, trained=trained)
+    replica.resume_local(SCHEDULE, 0, settled=settled)
+    return replica
 
 
 @pytest.mark.parametrize("others_had_it", [True, False])
@@ -33,19 +33,19 @@ def test_what_others_may_have_averaged_is_not_handed_in_twice(others_had_it: boo
     before = born()
     for step in range(3):
         before.train(step)
-    holder = again(before, settled=False)
-    (fragment, *_) = holder.kept()
+    replica = again(before, settled=False)
+    (fragment, *_) = replica.kept()
     version = SCHEDULE.next_due(0, 0)
-    assert (holder.step, fragment.trained, fragment.may_count) == (3, 3, version)
+    assert (replica.step, fragment.trained, fragment.may_count) == (3, 3, version)
     assert fragment.has_counted(version, has_ours=others_had_it) is others_had_it
     assert fragment.has_counted(version + 1, has_ours=False), "rather lost than counted twice"
 
     members = born()
     members.outer.parameters += 1.0  # what they have averaged meanwhile
     _, state = members.state(0)
-    counted = holder.maybe_submitted[0][1] if others_had_it else None
-    holder.adopt(0, state, members.histories[0], counted=counted)
-    left = holder.outer_gradient(0)
+    counted = replica.maybe_submitted[0][1] if others_had_it else None
+    replica.adopt(0, state, members.histories[0], counted=counted)
+    left = replica.outer_gradient(0)
     assert torch.allclose(
         left, torch.zeros(()) if others_had_it else before.outer_gradient(0), atol=1e-6
     )

@@ -21,8 +21,8 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.calls import WireTensor
-from murmura.swarm.collective.layout import Fragments
-from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.methods.base import OuterMethod
+from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting.flat import zeros_like
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.tensors.wire import from_wire, to_wire

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, cast
 from murmura.swarm.data.errors import DataError
 
 if TYPE_CHECKING:
-    from murmura.swarm.collective.method import OuterMethod
+    from murmura.swarm.collective.methods.base import OuterMethod
 
 ENTRY_POINT_GROUP: Final = "murmura.methods"
 _BUILT_IN: Final = {
-    "diloco": "murmura.swarm.collective.outer:Outer",
-    "lion": "murmura.swarm.collective.lion:DistributedLion",
-    "one_byte": "murmura.swarm.collective.one_byte:OneByte",
+    "diloco": "murmura.swarm.collective.methods.diloco:Outer",
+    "lion": "murmura.swarm.collective.methods.lion:DistributedLion",
+    "one_byte": "murmura.swarm.collective.methods.one_byte:OneByte",
 }
 _METHODS: Final[dict[str, type[OuterMethod]]] = {}
 """Those that were registered in this process."""
@@ -34,7 +34,7 @@ def register_method(name: str, method: type[OuterMethod]) -> None:
     Raises:
       ValueError: Another method has this name.
     """
-    from murmura.swarm.collective.method import OuterMethod
+    from murmura.swarm.collective.methods.base import OuterMethod
 
     if not issubclass(method, OuterMethod):
         raise TypeError(f"{method!r} is not a subclass of murmura.OuterMethod")

@@ -1,7 +1,7 @@
 """Just One Byte (Zelikman et al. 2023, arXiv:2306.10015): zeroth-order training, one byte per step.
 
 A local step measures the slope of the loss along a random direction, with two forward passes at the
-outer parameters (`one_byte_holder`). A round all-gathers these slopes. Every peer then regenerates
+outer parameters (`replica.slopes`). A round all-gathers these slopes. Every peer then regenerates
 all members' directions from their seeds, and descends along them.
 
 Unlike in the paper, directions are signs instead of Gaussian, which makes them identical on all
@@ -10,7 +10,9 @@ machines, and each member's slopes are normalized, which bounds its influence.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence
+from typing import Self
 
 import torch
 from torch import Tensor
@@ -21,7 +23,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.calls import WireTensor
-from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.flat import spans
 from murmura.swarm.learner.perturbation import Perturbation
@@ -60,3 +62,9 @@ class OneByte(OuterMethod):
         """The learning rate bounds the step, so it needs no second pass to check that it is finite."""
         for span in spans(len(self.parameters)):
             spool.release(self.parameters[span].sub_(mean[span]))
+
+    def shared_copy(self) -> Self:
+        """The copy is spooled, because a peer may have no memory beyond that of a forward pass."""
+        copied = copy.copy(self)
+        copied.parameters = spool.clone(self.parameters, self.spool_folder)
+        return copied

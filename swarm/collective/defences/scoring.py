@@ -16,9 +16,10 @@ from torch import Tensor
 
 from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAME_DATA, Margin
 from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.collective.holder import Holder
+from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.hosting import spool
 from murmura.swarm.learner.batch import Batch
+from murmura.swarm.learner.model import Evaluator
 
 _PROBE_ROUNDS: Final = 16
 """A probe is reused for this many rounds, so a test usually takes a single forward pass."""
@@ -34,9 +35,10 @@ class Harm:
 
 
 class Scorer:
-    def __init__(self, holder: Holder, margin: Margin, rng: random.Random) -> None:
-        self._holder = holder
-        self._margin = margin
+    def __init__(
+        self, outer: OuterMethod, evaluator: Evaluator, margin: Margin, rng: random.Random
+    ) -> None:
+        self._outer, self._evaluator, self._margin = outer, evaluator, margin
         self._next_batch = rng.randrange(_BATCHES_MAX)
         self._probe: Batch | None = None
         self._probe_rounds = 0
@@ -48,7 +50,7 @@ class Scorer:
         if self._probe is None or self._probe_rounds >= _PROBE_ROUNDS:
             batch = self._new_batch()
             self._probe, self._probe_rounds = replace(batch, x=batch.x[:rows], y=batch.y[:rows]), 0
-            self._probe_loss = self._loss(self._holder.outer.parameters, self._probe)
+            self._probe_loss = self._loss(self._outer.parameters, self._probe)
         self._probe_rounds += 1
         loss = self._loss(self._stepped(fragment, mean), self._probe)
         if self._margin.is_exceeded(self._probe_loss, loss):
@@ -64,7 +66,7 @@ class Scorer:
         """
         margin = SAME_DATA if strict else self._margin
         self._probe, batch = None, self._new_batch()
-        before = self._loss(self._holder.outer.parameters, batch)
+        before = self._loss(self._outer.parameters, batch)
         after = self._loss(self._stepped(fragment, mean), batch)
         if not margin.is_exceeded(before, after):
             return Harm()
@@ -78,7 +80,7 @@ class Scorer:
     ) -> list[float]:
         """Return the rise in loss from each partial update alone, on one batch."""
         batch = self._new_batch()
-        before = self._loss(self._holder.outer.parameters, batch)
+        before = self._loss(self._outer.parameters, batch)
         return [self._loss(self._moved(fragment, chunks), batch) - before for chunks in updates]
 
     def is_worse(self, fragment: int, parameters: Tensor, margin: Margin) -> bool:
@@ -89,7 +91,7 @@ class Scorer:
         self, parameters: Mapping[int, Tensor], batches: int = CONTEST_BATCHES
     ) -> tuple[float, float]:
         """Return the loss of our outer parameters, and with these in place of their fragments."""
-        outer = self._holder.outer
+        outer = self._outer
         candidate = spool.clone(outer.parameters, None)
         for fragment, values in parameters.items():
             for span in outer.fragments.spans(fragment):
@@ -103,13 +105,13 @@ class Scorer:
         return ours, theirs
 
     def _stepped(self, fragment: int, update: Vector) -> Tensor:
-        spans = self._holder.fragments.spans(fragment)
+        spans = self._outer.fragments.spans(fragment)
         return self._moved(fragment, ((span, update[span]) for span in spans))
 
     @torch.no_grad()
     def _moved(self, fragment: int, chunks: Iterable[tuple[slice, Tensor]]) -> Tensor:
         """Return the outer parameters minus an update. Between steps, this takes the gradient's memory."""
-        fragments, moved = self._holder.fragments, spool.clone(self._holder.outer.parameters, None)
+        fragments, moved = self._outer.fragments, spool.clone(self._outer.parameters, None)
         for span, values in chunks:
             fragments.scatter(fragments.read(moved, fragment, span) - values, fragment, moved, span)
             spool.release(values)
@@ -117,8 +119,8 @@ class Scorer:
 
     def _new_batch(self) -> Batch:
         self._next_batch += 1
-        return self._holder.learner.batches(self._next_batch)
+        return self._evaluator.batches(self._next_batch)
 
     def _loss(self, parameters: Tensor, batch: Batch) -> float:
-        loss = self._holder.learner.score(parameters, batch)
+        loss = self._evaluator.score(parameters, batch)
         return loss if math.isfinite(loss) else math.inf

@@ -1,10 +1,10 @@
-"""The shell of `protocols.collective.adaptive`: times steps, and tells the averager whom to expect."""
+"""The workload of a run with a recipe: the shell of `protocols.collective.adaptive`."""
 
 from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -26,28 +26,29 @@ from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.peer import CollectivePeer
-from murmura.swarm.collective.throughput import Throughput
-from murmura.swarm.learner.learner import TrainedBatch
+from murmura.swarm.collective.workloads.base import Workload
+from murmura.swarm.collective.workloads.throughput import Throughput
+from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
-from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import Progress
 
 
-class AdaptivePeer(CollectivePeer):
+class PlannedWorkload(Workload):
+    """Trains the samples that each round's plan assigns, and measures the speeds for the next."""
+
     core: SampledCollective
+    awaits_votes = True
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        self._group_evaluates = False
-        self._throughput = Throughput(self.core.budget.batch, self._evaluate_every)
-        self._was_shared = False
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._throughput = Throughput(self.core.budget.batch, self._run.training.evaluate_every)
+        self._plan = self.core.plan
+        """The plan before the latest event."""
+        self._group_evaluates = self._was_shared = False
 
-    def _new_core(self, **options: Any) -> SampledCollective:
-        run, spec = self._context.run, self._holder.spec
-        return SampledCollective(
-            self._context.me, spec, budget_of(run), first_step=run.first_step, **options
-        )
+    def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> SampledCollective:
+        run, spec = self._run, self._replica.spec
+        return SampledCollective(me, spec, budget_of(run), first_step=run.first_step, **options)
 
     def annotate(self, progress: Progress) -> Progress:
         """Add the run's speed, the speedup and any standby to a progress report."""
@@ -122,62 +123,53 @@ class AdaptivePeer(CollectivePeer):
             return math.inf
         return sum(own.sample_s / share.sample_s for share in shares)
 
-    def _dispatch(self, event: CollectiveEvent) -> None:
+    def observe(self, event: CollectiveEvent) -> None:
+        core, plan, before, self._plan = self.core, self.core.plan, self._plan, self.core.plan
         if isinstance(event, StateAdopted) and event.finite:
             self._throughput.jumped()
-        before = self.core.plan
-        super()._dispatch(event)
         if isinstance(event, MeanApplied):
-            self._group_evaluates = self._evaluates_between(before, self.core.plan)
+            self._group_evaluates = self._evaluates_between(before, plan)
         if not isinstance(event, Trained):
-            self._averager.expect(self.core.gathering)
-        core, plan = self.core, self.core.plan
+            self._averager.expect(core.gathering)
         if isinstance(event, MeanApplied) or core.standby_until:
             done = core.run_step * core.budget.batch if core.standby_until else plan.done
             self._throughput.advanced(event.now_s, done, len(plan.shares))
             self._was_shared |= self._is_shared
 
-    async def _train(self, wanted: TrainStep) -> None:
-        work, holder = wanted.work, self._holder
+    def train(self, wanted: TrainStep) -> TrainedBatch:
+        work, learner = wanted.work, self._replica.learner
         assert work is not None
-        started_s = trio.current_time()
-        trained: TrainedBatch = await self._run_batch(lambda: holder.train_work(wanted.step, work))
-        step_s, samples = trio.current_time() - started_s, len(work.positions)
-        holder.training_seconds += step_s
-        gradient_s = min(step_s, trained.gradient_s or step_s)
-        self._throughput.stepped(samples, step_s, step_s - gradient_s)
-        self._hooks.trained(replace(trained, samples=samples))
-        if trained.finite:
-            await self._hooks.stepped()
-        if evaluation := await self._evaluate_if_due():
-            self._hooks.evaluated(evaluation)
-        if self.screening:
-            await self.screening.let_finish(0, step_s / 4)
-        self._driver.feed(
-            TimedStep(trio.current_time(), trained.finite, samples, gradient_s, step_s - gradient_s)
-        )
+        trained = learner.train_samples(work.positions, progress=work.progress, scale=work.lr_scale)
+        learner.trained = wanted.step + 1
+        return replace(trained, samples=len(work.positions))
 
-    def _claims(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
+    def stepped(self, trained: TrainedBatch, seconds: float) -> TimedStep:
+        samples, gradient_s = trained.samples or 0, min(seconds, trained.gradient_s or seconds)
+        self._replica.training_seconds += seconds
+        self._throughput.stepped(samples, seconds, overhead_s := seconds - gradient_s)
+        return TimedStep(trio.current_time(), trained.finite, samples, gradient_s, overhead_s)
+
+    def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
         return functools.partial(claims.by_plan, self.core.plan)
 
-    def _accepted_samples(self) -> dict[PeerID, float]:
-        return accepted_samples(self.core.plan, self._weights)
+    def accepted_samples(
+        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
+    ) -> dict[PeerID, float]:
+        return accepted_samples(self.core.plan, weights)
 
     def _evaluates_between(self, before: Plan, plan: Plan) -> bool:
         """A group evaluates after the same round, so that its members do not wait for each other.
 
         It does so when it has grown, and at an interval that keeps the cost in proportion.
         """
-        interval = self._evaluate_every * self.core.budget.batch * len(plan.shares)
+        interval = self._run.training.evaluate_every * self.core.budget.batch * len(plan.shares)
         has_grown = 0 < len(before.shares) < len(plan.shares)
         return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
 
-    async def _evaluate_if_due(self) -> Evaluation | None:
-        if not (self._group_evaluates if self._is_shared else self._is_evaluation_due()):
-            return None
-        self._group_evaluates, started_s = False, trio.current_time()
-        evaluation = await self._compute.run_own(self._holder.evaluate, self._retain)
-        took_s = trio.current_time() - started_s
-        self._throughput.evaluated(took_s)
-        self.core.allow_delay(took_s + SAMPLE_SECONDS_MAX)
-        return evaluation
+    def is_evaluation_due(self) -> bool:
+        return self._group_evaluates if self._is_shared else super().is_evaluation_due()
+
+    def evaluated(self, seconds: float) -> None:
+        self._group_evaluates = False
+        self._throughput.evaluated(seconds)
+        self.core.allow_delay(seconds + SAMPLE_SECONDS_MAX)

@@ -19,8 +19,6 @@ from typing import Any, Final
 import trio
 from torch import Tensor
 
-from murmura.protocols.averaging.messages import Member
-from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.events import BeginRound, Contest, FetchState
 from murmura.protocols.collective.scores import (
     OTHER_DATA,
@@ -34,17 +32,19 @@ from murmura.protocols.collective.scores import (
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import ScriptDataSpec, TextSpec
+from murmura.protocols.run import TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.inputs import size_of
 from murmura.swarm.averaging.sketch import Sketcher
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.collective.examination import Examination, Track
-from murmura.swarm.collective.holder import Holder
-from murmura.swarm.collective.info import OUTER
-from murmura.swarm.collective.scoring import Scorer
+from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
+from murmura.swarm.collective.defences.examination import Examination, Track
+from murmura.swarm.collective.defences.scoring import Scorer
+from murmura.swarm.collective.replica import OUTER
+from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 
@@ -57,14 +57,6 @@ _PATIENCE: Final = 4
 _NO_FAULT: Final = Vote(accepts=True)
 _SIZES_KEPT: Final = 32
 _BALLOTS_KEPT: Final = 3
-
-
-class MeanRejectedError(Exception):
-    """The round's mean must not be applied. `ours`: this peer's own update is a cause."""
-
-    def __init__(self, reason: str, *, ours: bool) -> None:
-        super().__init__(reason)
-        self.ours = ours
 
 
 @dataclass(slots=True)
@@ -82,78 +74,72 @@ class _Ballot:
     asking: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
-class Screening:
-    """One peer's defences in a run that is not verified.
+class Screening(Defence):
+    """The defence of a run that is not verified."""
 
-    Args:
-      start: runs a task in the background.
-      changed: called when `suspended` has changed.
-    """
-
-    def __init__(
-        self,
-        context: RunContext,
-        resources: Resources,
-        holder: Holder,
-        averager: Averager,
-        *,
-        start: Callable[..., None],
-        changed: Callable[[], None],
-    ) -> None:
-        self._me, self._resources = context.me, resources
-        self._holder, self._averager = holder, averager
-        self._start, self._changed = start, changed
+    def __init__(self, context: RunContext, resources: Resources, replica: Replica) -> None:
+        self._me, self._resources, self._replica = context.me, resources, replica
         self._batch = context.run.training.batch
         self._same_data = isinstance(context.run.data, TextSpec)
         self._rng = rng = random.Random(context.rng.getrandbits(64))
         self._scorer: Scorer | None = None
-        if not isinstance(context.run.data, ScriptDataSpec):  # only the script can compute its loss
-            self._scorer = Scorer(holder, SAME_DATA if self._same_data else OTHER_DATA, rng)
+        if evaluator := replica.learner.evaluator:
+            margin = SAME_DATA if self._same_data else OTHER_DATA
+            self._scorer, self.computes_loss = Scorer(replica.outer, evaluator, margin, rng), True
         self._tracks: dict[int, Track] = {}
         if self._same_data:
             sketcher = Sketcher(context.rng.getrandbits(63))
-            self._tracks = {index: Track(sketcher) for index in range(len(holder.fragments))}
+            self._tracks = {index: Track(sketcher) for index in range(len(replica.fragments))}
         self._rejected_in_row = 0
         self._sizes: dict[int, deque[float]] = defaultdict(lambda: deque(maxlen=_SIZES_KEPT))
         """By fragment: the sizes of our updates in accepted rounds."""
         self._ballots: dict[int, deque[_Ballot]] = defaultdict(deque)
         self.trust = Trust(context.me)
-        self.suspended: frozenset[PeerID] = frozenset()
         self.rejected = 0
 
-    async def screened(
-        self,
-        wanted: BeginRound,
-        update: Tensor,
-        average: Callable[[], Awaitable[Averaged]],
-        *,
-        samples: float,
-        claim_of: Callable[[Member], Claim],
-    ) -> Averaged:
-        """Return the result of `average` once it is accepted. Raises MeanRejectedError.
+    def open(
+        self, averager: Averager, start: Callable[..., None], changed: Callable[[], None]
+    ) -> None:
+        self._averager, self._start, self._changed = averager, start, changed
 
-        Args:
-          samples: the work in our update.
-        """
+    def wire(self) -> dict[str, Endpoint]:
+        return {VOTES_SERVICE: Endpoint(self.answer, lambda _: SHORT)}
+
+    def found(self, peers: tuple[PeerID, ...]) -> None:
+        self.trust.found(peers)
+
+    @property
+    def is_distrusted(self) -> bool:
+        return self.trust.is_distrusted
+
+    def detail(self) -> dict[str, Any]:
+        return {"rounds_rejected": self.rejected, "suspects": self.suspects()}
+
+    async def guard(self, own: Submission, average: Callable[[], Awaitable[Averaged]]) -> Averaged:
+        if self._replica.traits.gathers:  # no dense mean to test; normalization bounds slopes
+            return await average()
+        wanted, update = own.round, own.update
         began_s, ballot = trio.current_time(), self._open_ballot(wanted)
         codec, compute = self._resources.codec, self._resources.compute
         try:
-            scale = await codec.run_own(self._scale, wanted.fragment, update if samples else None)
+            scale = await codec.run_own(
+                self._scale, wanted.fragment, update if own.samples else None
+            )
             exam = Examination(
                 self._me, wanted.fragment, update, scale,
-                claim_of=claim_of, trust=self.trust, track=self._tracks.get(wanted.fragment),
+                claim_of=own.claim_of, trust=self.trust, track=self._tracks.get(wanted.fragment),
             )  # fmt: skip
             with self._averager.bounding(f"{OUTER}/{wanted.fragment}", exam.inputs):
                 averaged = await average()
             ballot.is_testing = True
-            if not self._holder.version:
+            if not self._replica.version:
                 self.trust.began_with(averaged.group)
             await codec.run_own(exam.measure, averaged)
             # Attackers could make one honest member after another object, so this is limited.
             if exam.is_suspect and self._rejected_in_row < FAULTS_MAX:
                 exam.objection = "the mean includes faulty work"
             if self._scorer and not exam.objection:
-                rows = probe_rows(samples, self._batch)
+                rows = probe_rows(own.samples, self._batch)
                 await compute.run_own(exam.test, averaged, self._scorer, rows)
             round_s = trio.current_time() - began_s
             accepted = await self._decide(ballot, exam, averaged, round_s)
@@ -171,10 +157,7 @@ class Screening:
         return averaged
 
     async def let_finish(self, fragment: int, votes_s: float) -> None:
-        """Wait for a test that is in progress, and then briefly for the votes.
-
-        Called between steps, because a further step on stale parameters is less useful.
-        """
+        """Called between steps, because a further step on stale parameters is less useful."""
         ballots = self._ballots[fragment]
         if ballots and (ballot := ballots[-1]).is_testing and not ballot.closed.is_set():
             await ballot.cast.wait()
@@ -182,7 +165,7 @@ class Screening:
                 await ballot.closed.wait()
 
     async def admits(self, wanted: FetchState, state: Mapping[str, Tensor]) -> bool:
-        """Tell whether a fetched state may replace ours. One that only its donor has is tested."""
+        """A state that only its donor has is tested."""
         if wanted.witnesses:
             return True
         fragment, scorer = wanted.fragment, self._scorer
@@ -201,11 +184,6 @@ class Screening:
     async def prefers(
         self, contest: Contest, states: Sequence[Mapping[str, Tensor]], version: int
     ) -> bool:
-        """Tell whether a model that is clearly further than ours, or clearly behind, replaces it.
-
-        Args:
-          states: of all fragments.
-        """
         assert self._scorer is not None
         for fragment, state in enumerate(states):
             if await self._resources.codec.run_own(self._is_oversized, fragment, state):
@@ -214,7 +192,7 @@ class Screening:
             return True  # our loss favours our own model, and the run needs our data
         parameters = {fragment: state["parameters"] for fragment, state in enumerate(states)}
         ours, theirs = await self._resources.compute.run_own(self._scorer.losses, parameters)
-        own_version = self._holder.version
+        own_version = self._replica.version
         if contest == "behind":
             return not shows_more_work((own_version, ours), (version, theirs))
         return version > own_version and shows_more_work((version, theirs), (own_version, ours))
@@ -323,10 +301,10 @@ class Screening:
         return Scale(
             own=0.0 if update is None else size_of(update),
             recent=max(self._sizes[fragment], default=0.0),
-            parameters=size_of(self._holder.outer.parameters),
+            parameters=size_of(self._replica.outer.parameters),
         )
 
     def _is_oversized(self, fragment: int, state: Mapping[str, Tensor]) -> bool:
         scale = self._scale(fragment)
         limit = STATE_RATIO_MAX * scale.limit(scale.recent)
-        return any(size_of(state[name]) > limit for name in self._holder.outer.vectors())
+        return any(size_of(state[name]) > limit for name in self._replica.outer.vectors())

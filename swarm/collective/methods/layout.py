@@ -3,24 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import Final
 
 import torch
 from torch import Tensor
 
 from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.flat import Piece
+from murmura.swarm.hosting.flat import FlatLayout
 
 WHOLE: Final = slice(None)
-
-
-class Layout(Protocol):
-    """Where parameters lie in a flat vector."""
-
-    @property
-    def pieces(self) -> tuple[Piece, ...]: ...
-    @property
-    def elements(self) -> int: ...
 
 
 class Fragments:
@@ -30,7 +21,7 @@ class Fragments:
       names: the tensors of each fragment; see `protocols.collective.fragments.cut`.
     """
 
-    def __init__(self, layout: Layout, names: Sequence[Sequence[str]]) -> None:
+    def __init__(self, layout: FlatLayout, names: Sequence[Sequence[str]]) -> None:
         places = {piece.name: (piece.start, piece.end) for piece in layout.pieces}
         self._tensors = [sorted(places[name] for name in group) for group in names]
         self._bounds = [_joined(tensors) for tensors in self._tensors]

@@ -12,9 +12,8 @@ from torch import Tensor
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.collective.layout import Fragments as Fragments
-from murmura.swarm.collective.layout import Layout as Layout
-from murmura.swarm.collective.method import OuterMethod
+from murmura.swarm.collective.methods.base import OuterMethod
+from murmura.swarm.collective.methods.layout import Fragments as Fragments
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.exact import multiply_add
 from murmura.swarm.hosting.flat import zeros_like

@@ -1,0 +1,1 @@
+"""What protects a peer's outer state from Byzantine members: nothing, screening or audits."""

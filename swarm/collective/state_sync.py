@@ -1,0 +1,153 @@
+"""Keeps a peer's outer state the same as the members': serves, fetches, adopts and compares it."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+
+import trio
+from torch import Tensor
+
+from murmura.protocols.collective.collective import Collective
+from murmura.protocols.collective.events import (
+    CollectiveEvent,
+    FetchState,
+    StateAdopted,
+    StateFailed,
+    StateFetched,
+)
+from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.calls import Answer, Incoming
+from murmura.swarm.calls.endpoints import SHORT, Endpoint
+from murmura.swarm.collective.defences.base import Defence
+from murmura.swarm.collective.fetching import Fetcher
+from murmura.swarm.collective.hooks import CollectiveHooks
+from murmura.swarm.collective.lineage import LINEAGE_SERVICE, Lineage
+from murmura.swarm.collective.replay import REPLAY_SERVICE, Replay, can_replay
+from murmura.swarm.collective.replica import OUTER
+from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.state.part import Part
+from murmura.swarm.state.transfer import Snapshots
+
+
+class StateSync:
+    """Everything that reads or changes the outer state holds its lock. Local steps do not need it.
+
+    Args:
+      feed: gives the core an event.
+      defence: returns the peer's defence.
+    """
+
+    def __init__(
+        self,
+        context: RunContext,
+        resources: Resources,
+        replica: Replica,
+        core: Collective,
+        hooks: CollectiveHooks,
+        *,
+        feed: Callable[[CollectiveEvent], None],
+        defence: Callable[[], Defence],
+    ) -> None:
+        self._context, self._compute, self._codec = context, resources.compute, resources.codec
+        self._replica, self._core, self._hooks, self._defence = replica, core, hooks, defence
+        self._lock = trio.Lock()
+        self._snapshots = self._new_snapshots()
+        steps = context.run.training.steps
+        self.replay = Replay(resources, replica, steps) if can_replay(replica) else None
+        self.lineage = Lineage(
+            context, resources, replica, core, feed=feed, suspended=lambda: defence().suspended
+        )
+        self._fetcher = Fetcher(
+            context,
+            resources,
+            replica,
+            lineage=self.lineage,
+            replay=self.replay,
+            outer_lock=self._lock,
+        )
+        self._parted_at: int | None = None
+        """Of the lineage that is being left, until the core has the adopted state."""
+        self.final_state: bytes | None = None
+        """The lineage hashes of the state that was evaluated and saved as the run's result."""
+        self.repairs = 0
+
+    def wire(self) -> dict[str, Endpoint]:
+        answers = {STATE_SERVICE: self._answer_state, LINEAGE_SERVICE: self.lineage.answer}
+        answers |= {REPLAY_SERVICE: self.replay.answer} if self.replay else {}
+        return {name: Endpoint(answer, lambda _: SHORT) for name, answer in answers.items()}
+
+    async def change(self, change: Callable[[], None]) -> None:
+        """Change the outer state on the compute thread."""
+        async with self._lock:
+            await self._compute.run_own(change)
+
+    async def compare_bits(self, fragment: int) -> None:
+        async with self._lock:
+            self.lineage.compare(await self._codec.run_own(self.lineage.checksum, fragment))
+
+    async def fetch(self, wanted: FetchState) -> StateFetched | StateFailed:
+        is_new = not (self._core.ready or self._replica.version)
+        return await self._fetcher.fetch(wanted, self._defence(), is_new=is_new)
+
+    async def adopt(self, fragment: int, counted: Tensor | None, averager: Averager) -> bool:
+        """Adopt the fetched state, which may include our proposal `counted`. False if not finite."""
+        replica, state = self._replica, self._fetcher.fetched.pop(fragment)
+        history, before, me = state.history, replica.histories[fragment], self._context.me
+        ancestry, parted_at = state.joined(replica, me) if fragment == 0 else (None, None)
+        if parted_at is not None:
+            await self._hooks.abandons(parted_at)
+        try:
+            await self.change(
+                lambda: replica.adopt(fragment, state.tensors, history, counted=counted)
+            )
+        except NonFiniteError:
+            return False
+        replica.ancestry = ancestry or replica.ancestry
+        if self._defence().is_distrusted:
+            await self._compute.run_own(replica.take_outer, fragment)
+        if self.replay:
+            self.replay.adopted(fragment)
+        # Another lineage may repeat versions.
+        self._snapshots, self.final_state = self._new_snapshots(), None
+        averager.core.rewind(f"{OUTER}/{fragment}")
+        self.lineage.adopted(fragment)
+        self.repairs += state.repairs
+        await self._hooks.adopted(state.repairs or history.version <= before.version)
+        self._parted_at = parted_at
+        return True
+
+    def observe(self, event: CollectiveEvent) -> None:
+        """Called after the core has handled an event."""
+        if isinstance(event, StateAdopted) and self._parted_at is not None:
+            step = self._replica.histories[0].version
+            self._context.contributions.switch_lineage(parted_at=self._parted_at, step=step)
+            self._parted_at = None
+
+    def _new_snapshots(self) -> Snapshots:
+        return Snapshots(
+            self._part, self._compute, self._codec,
+            asked_max=len(self._replica.fragments), folder=self._context.folder, state_lock=self._lock,
+        )  # fmt: skip
+
+    async def _answer_state(self, incoming: Incoming) -> Answer:
+        return await self._snapshots.answer(incoming)
+
+    def _part(self, name: str) -> Part | None:
+        """Return a fragment's outer state, as members fetch it."""
+        where, _, index = name.partition("/")
+        known = where == OUTER and index.isascii() and index.isdigit() and len(index) < 4
+        if not known or int(index) >= len(self._replica.fragments) or not self._core.ready:
+            return None
+        fragment = int(index)
+        return Part(
+            name,
+            self._replica.histories[fragment].version,
+            functools.partial(self._replica.state, fragment),
+            load=lambda tensors: None,
+            live=functools.partial(self._replica.state, fragment, copy=False),
+        )

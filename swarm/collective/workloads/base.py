@@ -1,0 +1,90 @@
+"""The interface between a peer and its workload."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+import trio
+
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective.claims import Claim
+from murmura.protocols.collective.collective import Collective
+from murmura.protocols.collective.events import BeginRound, CollectiveEvent, TrainStep
+from murmura.protocols.collective.plan import report_of
+from murmura.protocols.core import Trained
+from murmura.protocols.ids import PeerID
+from murmura.swarm.averaging.all_reduce import Averager
+from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.mode import Progress, RunContext
+
+
+class Workload(ABC):
+    """Decides what a local step trains, and how much an update and its samples count.
+
+    Args:
+      options: those of the core that do not depend on the workload.
+    """
+
+    core: Collective
+    awaits_votes = False
+    """Whether the next step waits briefly for a mean that is being tested."""
+
+    def __init__(
+        self, context: RunContext, replica: Replica, averager: Averager, options: Mapping[str, Any]
+    ) -> None:
+        self._run, self._replica, self._averager = context.run, replica, averager
+        self._evaluated_at = replica.step
+        self.core = self._new_core(context.me, options)
+
+    @abstractmethod
+    def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> Collective: ...
+
+    @abstractmethod
+    def train(self, wanted: TrainStep) -> TrainedBatch:
+        """Take one local step. On the compute thread."""
+
+    @abstractmethod
+    def claim_bound(self, wanted: BeginRound) -> Callable[[Member], Claim]:
+        """Return the function that bounds what a member of this round says of its work."""
+
+    @abstractmethod
+    def accepted_samples(
+        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
+    ) -> dict[PeerID, float]:
+        """Return the samples that each member of an applied round is credited with."""
+
+    def stepped(self, trained: TrainedBatch, seconds: float) -> Trained:
+        """Return the core's event for a step that took this long."""
+        return Trained(trio.current_time(), trained.finite)
+
+    def described(self, wanted: BeginRound) -> BeginRound:
+        """Return a round with the weight and the note of our update."""
+        return wanted
+
+    def samples(self, wanted: BeginRound) -> float:
+        """Count the samples in our update of a `described` round."""
+        steps = self.core.fragments[wanted.fragment].submitted
+        return report_of(wanted.note).samples if wanted.note else steps * self._run.training.batch
+
+    def is_evaluation_due(self) -> bool:
+        """Tell whether a multiple of `evaluate_every` has been reached, or jumped over."""
+        every, step = self._run.training.evaluate_every, self._replica.learner.trained
+        due = bool(every) and step // every > self._evaluated_at // every
+        if due:
+            self._evaluated_at = step
+        return due
+
+    def evaluated(self, seconds: float) -> None:  # noqa: B027 - optional
+        """Called after an evaluation between two steps."""
+
+    def observe(self, event: CollectiveEvent) -> None:  # noqa: B027 - optional
+        """Called after the core has handled an event."""
+
+    def annotate(self, progress: Progress) -> Progress:
+        return progress
+
+    def detail(self) -> dict[str, Any]:
+        return {}

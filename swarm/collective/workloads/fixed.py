@@ -1,0 +1,71 @@
+"""Workloads in which every peer trains all steps of the run."""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from murmura.protocols.averaging.messages import Member
+from murmura.protocols.collective import claims
+from murmura.protocols.collective.collective import Collective
+from murmura.protocols.collective.events import BeginRound, TrainStep
+from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.plan import Report, report_of, to_bytes
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run.quota import Quota
+from murmura.swarm.collective.workloads.base import Workload
+from murmura.swarm.learner.model import TrainedBatch
+
+
+class FixedWorkload(Workload):
+    """Each step is a batch of `training.batch` samples."""
+
+    def _new_core(self, me: PeerID, options: Mapping[str, Any]) -> Collective:
+        spec = self._replica.spec
+        schedule = Schedule(
+            len(self._replica.fragments), spec.local_steps, self._run.training.steps
+        )
+        return Collective(me, spec, schedule, **options)
+
+    def train(self, wanted: TrainStep) -> TrainedBatch:
+        started_s = time.perf_counter()
+        trained = self._replica.train(wanted.step)
+        self._replica.training_seconds += time.perf_counter() - started_s
+        return trained
+
+    def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
+        return functools.partial(claims.by_steps, self._steps_in(wanted))
+
+    def accepted_samples(
+        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
+    ) -> dict[PeerID, float]:
+        return {peer: steps * self._run.training.batch for peer, steps in weights.items()}
+
+    def _steps_in(self, wanted: BeginRound) -> int:
+        since = max(self.core.fragments[wanted.fragment].version, self._run.first_step)
+        return max(self._replica.spec.local_steps, wanted.version - since)
+
+
+class QuotaWorkload(FixedWorkload):
+    """For a member's own data. Batch sizes differ, so each update reports its samples."""
+
+    def __init__(self, quota: Quota, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._quota = quota
+
+    def described(self, wanted: BeginRound) -> BeginRound:
+        steps = self.core.fragments[wanted.fragment].submitted
+        report = Report(samples=len(self._quota.positions(self.core.step - steps, steps)))
+        return replace(wanted, weight=wanted.weight * self._quota.weight, note=to_bytes(report))
+
+    def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
+        return functools.partial(claims.by_quota, self._steps_in(wanted), self._run.training.batch)
+
+    def accepted_samples(
+        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
+    ) -> dict[PeerID, float]:
+        """The ledger caps what members report."""
+        return {peer: report_of(note).samples for peer, note in zip(weights, notes, strict=True)}
