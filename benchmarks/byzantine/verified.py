@@ -122,9 +122,9 @@ class VerifiedPeers:
         """Do one round: train, average, verify, and ban."""
         self.rounds += 1
         present = [member for member in self.members if member.peer not in self.banned]
-        line = digest("round", self.rounds)
+        lineage_hash = digest("round", self.rounds)
         version = (self.rounds - 1) * self.spec.local_steps
-        base = Base(line, version, self.outer.parameters.clone())
+        base = Base(lineage_hash, version, self.outer.parameters.clone())
         liars = [member for member in present if member.lies and lying]
         honest = [member for member in present if member not in liars]
         own = [self._train(member.lying, base, member) for member in liars]

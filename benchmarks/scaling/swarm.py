@@ -146,7 +146,7 @@ class VirtualSwarm:
     def _apply(self, now_s: float, peer: _Peer, job: ApplyMean) -> None:
         assert peer.mean is not None
         replica, curve = peer.replica, self._outcome.curve
-        history, last = History(job.version, job.lines, plan=job.plan), job.version >= self._steps
+        history, last = History(job.version, job.hashes, plan=job.plan), job.version >= self._steps
         replica.apply(0, peer.mean, history, overlapped=job.overlapped, last=last, rates=job.rates)
         is_new = not curve or now_s > curve[-1][0]
         if is_new and job.version * self._points >= (len(curve) + 1) * self._steps:

@@ -25,16 +25,16 @@ class Lineages:
         """By the lineage hash of their result."""
 
     def add(self, history: History) -> None:
-        self._rounds[history.lines[0]] = Round(history.lines[1], history.version, history.members)
+        self._rounds[history.hashes[0]] = Round(history.hashes[1], history.version, history.members)
 
-    def rounds_to(self, line: bytes) -> Iterator[Round]:
+    def rounds_to(self, lineage_hash: bytes) -> Iterator[Round]:
         """Yield the rounds that produced a state, newest first."""
-        while (last := self._rounds.get(line)) is not None:
+        while (last := self._rounds.get(lineage_hash)) is not None:
             yield last
-            line = last.parent
+            lineage_hash = last.parent
 
-    def has_member(self, line: bytes, peer: PeerID) -> bool:
-        return any(member_name(peer) in each.members for each in self.rounds_to(line))
+    def has_member(self, lineage_hash: bytes, peer: PeerID) -> bool:
+        return any(member_name(peer) in each.members for each in self.rounds_to(lineage_hash))
 
     def abandoned(self, old: bytes, new: bytes, peer: PeerID, first_step: int) -> tuple[int, int]:
         """Return the rounds and the steps that a peer took part in, and that `new` lacks."""

@@ -92,7 +92,7 @@ class Observer:
     def adopted(self, volunteer: Volunteer, version: int, old: History, new: History) -> None:
         lineages, now_s = volunteer.world.lineages, trio.current_time()
         first_step = volunteer.run.origin.step
-        rounds, steps = lineages.abandoned(old.lines[0], new.lines[0], volunteer.me, first_step)
+        rounds, steps = lineages.abandoned(old.hashes[0], new.hashes[0], volunteer.me, first_step)
         self.note("adoptions", f"{volunteer}: {old.version} -> {new.version}, leaving {steps}")
         seen = self._seen.setdefault(volunteer, _Seen())
         seen.versions.clear()
@@ -151,9 +151,9 @@ class Observer:
             assert replica is not None
             if volunteer.version >= least or progress.role == "standby":
                 continue
-            line, lineages = replica.histories[0].lines[0], volunteer.world.lineages
+            lineage_hash, lineages = replica.histories[0].hashes[0], volunteer.world.lineages
             replicas = (other.me for other in group if other.version >= least)
-            is_known = any(lineages.has_member(line, peer) for peer in replicas)
+            is_known = any(lineages.has_member(lineage_hash, peer) for peer in replicas)
             if furthest.version >= least and not is_known:
                 self.note("strangers_not_followed", f"{volunteer} does not know {furthest}")
             else:

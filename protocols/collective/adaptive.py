@@ -146,9 +146,9 @@ class AdaptiveCollective(Collective):
     @property
     def gathering(self) -> Gathering:
         """The peers that the current round waits for, and for how long."""
-        line, plan, spec = self._fragment.line, self.plan, self._spec
-        ready = {peer for peer, (its, _) in self._joining.items() if its == line}
-        ready |= {peer for peer, call in self._heard.items() if call.line == line}
+        lineage_hash, plan, spec = self._fragment.lineage_hash, self.plan, self._spec
+        ready = {peer for peer, (its, _) in self._joining.items() if its == lineage_hash}
+        ready |= {peer for peer, call in self._heard.items() if call.line == lineage_hash}
         peers = frozenset(self._members()) | ready.intersection(self.contacts)
         if not plan.shares:
             # Only our own speed is known. The others may need as long again for their first step.
@@ -244,16 +244,16 @@ class AdaptiveCollective(Collective):
             self.workload.timed_step(event.samples, event.gradient_s, event.overhead_s)
         elif isinstance(event, RolledBack):
             self.workload.rolled_back(in_transit=self._fragment.round != "none")
-        effects, line = super().handle(event), self._fragment.line
+        effects, lineage_hash = super().handle(event), self._fragment.lineage_hash
         asks = any(isinstance(effect, AskStatus) for effect in effects)
         is_joining = not self.ready or self.is_outside or self.progress.is_behind
         wants_work = not (self.standby_until or self._is_leaving)
         if not (is_joining and wants_work):
             self._announce_at_s = math.inf
-        elif asks or line != self._announced or event.now_s >= self._announce_at_s:
+        elif asks or lineage_hash != self._announced or event.now_s >= self._announce_at_s:
             self._announce_at_s = event.now_s + _JOINING_S / 2  # a download may take hours
-            self._announced = line
-            effects += [Send(peer, Joining(line)) for peer in self.contacts[:CALLED_MAX]]
+            self._announced = lineage_hash
+            effects += [Send(peer, Joining(lineage_hash)) for peer in self.contacts[:CALLED_MAX]]
         return effects
 
     def _received(self, event: Received) -> Sequence[CollectiveEffect]:
@@ -261,27 +261,29 @@ class AdaptiveCollective(Collective):
             case Joining() if event.peer not in self.contacts:
                 self._stopping.returned(event.peer)
                 return self._look_up_members(event.now_s)
-            case Joining(line):
-                self._joining[event.peer] = line, event.now_s
+            case Joining(lineage_hash):
+                self._joining[event.peer] = lineage_hash, event.now_s
                 return ()
-            case Overtaken(0, line) if self.is_outside and event.peer in self._members():
-                return () if line in self._fragment.lines else self._cancel(0)
+            case Overtaken(0, lineage_hash) if self.is_outside and event.peer in self._members():
+                return () if lineage_hash in self._fragment.hashes else self._cancel(0)
             case _:
                 return super()._received(event)
 
     def _waits_only_for(self, peer: PeerID, index: int) -> bool:
         call = self._heard.get(peer)
-        return self.gathering.peers == {peer} and not (call and call.line == self._fragment.line)
+        return self.gathering.peers == {peer} and not (
+            call and call.line == self._fragment.lineage_hash
+        )
 
     def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
         fragment = self._fragment
         if call.fragment or peer not in self.contacts:
             return super()._called(now_s, peer, call)
         self._heard[peer] = call  # it may be for a state that we are about to have
-        if self._is_over or call.line in fragment.lines[1:]:
+        if self._is_over or call.line in fragment.hashes[1:]:
             return super()._called(now_s, peer, call)
         is_in_step = fragment.round != "none" and peer in self._members() and not self.is_outside
-        if call.line != fragment.line and not is_in_step:
+        if call.line != fragment.lineage_hash and not is_in_step:
             self.progress.doubt(now_s)
         return ()
 
@@ -301,7 +303,7 @@ class AdaptiveCollective(Collective):
         ours, (theirs,) = self._fragment, status.fragments
         if theirs.version < self.standby_until:
             return True
-        if theirs.version < ours.version and (not status.step or theirs.lines[0] in ours.lines):
+        if theirs.version < ours.version and (not status.step or theirs.lines[0] in ours.hashes):
             return True
         return self._is_alongside(status)
 
@@ -350,7 +352,9 @@ class AdaptiveCollective(Collective):
             if len(fragment.plan.shares) < len(fragment.group):
                 self.workload.group_shrank()
             self._follow_plan()
-            self._heard = {p: call for p, call in self._heard.items() if call.line == fragment.line}
+            self._heard = {
+                p: call for p, call in self._heard.items() if call.line == fragment.lineage_hash
+            }
             self._joining = {
                 peer: said
                 for peer, said in self._joining.items()
@@ -380,7 +384,7 @@ class AdaptiveCollective(Collective):
 
     def _hear_round(self, index: int, version: int) -> None:
         for peer in self._members()[:1]:
-            self._heard[peer] = RoundBegins(index, version, self._fragment.line)
+            self._heard[peer] = RoundBegins(index, version, self._fragment.lineage_hash)
 
     def _next_due(self, index: int, after: int) -> int:
         return max(self.plan.version, self._fragment.round_version + 1)
@@ -419,7 +423,9 @@ class AdaptiveCollective(Collective):
         """Return the version under which others have begun this round, or 0."""
         fragment = self._fragment
         valid = range(self._next_due(0, 0), self.plan.version + _RETRIES + self.rejected_in_row)
-        calls = (call.version for call in self._heard.values() if call.line == fragment.line)
+        calls = (
+            call.version for call in self._heard.values() if call.line == fragment.lineage_hash
+        )
         return max((version for version in calls if version in valid), default=0)
 
     def _is_share_due(self, share: Share) -> bool:

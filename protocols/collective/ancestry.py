@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from murmura.protocols.collective.messages import Line
+from murmura.protocols.collective.messages import LineageHash
 from murmura.protocols.collective.plan import Name
 from murmura.protocols.schema import Natural, Size
 
@@ -24,7 +24,7 @@ class Period:
 
     since: Natural
     """The version before its first round."""
-    line: Line
+    line: LineageHash
     """The lineage hash after that round."""
 
 
@@ -44,19 +44,23 @@ class Ancestry:
     """In order of seniority."""
 
     @classmethod
-    def of(cls, version: int, line: bytes, members: Collection[bytes] = ()) -> Ancestry:
+    def of(cls, version: int, lineage_hash: bytes, members: Collection[bytes] = ()) -> Ancestry:
         """Return the ancestry of a state whose earlier rounds are unknown, or that has had none."""
-        return cls(version, (Period(version, line),), _listed(dict.fromkeys(members, version)))
+        return cls(
+            version, (Period(version, lineage_hash),), _listed(dict.fromkeys(members, version))
+        )
 
     def until(self, name: bytes) -> int | None:
         """Return the version of a member's last round; None if it has been in none."""
         return next((member.until for member in self.members if member.name == name), None)
 
     def after(
-        self, version: int, line: bytes, group: Collection[bytes], *, is_new_group: bool
+        self, version: int, lineage_hash: bytes, group: Collection[bytes], *, is_new_group: bool
     ) -> Ancestry:
         """Return the ancestry of the state that a round has produced."""
-        periods = (*self.periods, Period(self.version, line)) if is_new_group else self.periods
+        periods = (
+            (*self.periods, Period(self.version, lineage_hash)) if is_new_group else self.periods
+        )
         members = _listed(self._by_name() | dict.fromkeys(group, version))
         return Ancestry(version, periods[-KEPT_MAX:], members)
 
@@ -69,9 +73,9 @@ class Ancestry:
         latest, theirs, own = min(self.version, other.version), other._ends(), other.until(name)
         if own == self.version:
             return latest
-        for line, end in reversed(self._ends().items()):
-            if line in theirs:
-                return min(latest, end, theirs[line])
+        for lineage_hash, end in reversed(self._ends().items()):
+            if lineage_hash in theirs:
+                return min(latest, end, theirs[lineage_hash])
         return None if own is None else min(latest, own)
 
     def replaced_by(self, other: Ancestry, version: int, parted_at: int) -> Ancestry:

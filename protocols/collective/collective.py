@@ -282,7 +282,7 @@ class Collective:
                 return ()
             case Received(_, peer, message):
                 if isinstance(message, RoundBegins | Joining):
-                    self._saw_line(peer, message.line)
+                    self._saw_hash(peer, message.line)
                 return self._received(event)
             case DrainWanted(now_s):
                 self._leaving_at_s = min(self._leaving_at_s, now_s + _DRAIN_S)
@@ -324,10 +324,10 @@ class Collective:
         match event.message:
             case RoundBegins():
                 return self._called(event.now_s, event.peer, event.message)
-            case Overtaken(index, line):
+            case Overtaken(index, lineage_hash):
                 has_left = self._stopping.has_gone(event.now_s, event.peer)
                 known = index < len(self.fragments) and (event.peer in self.contacts or has_left)
-                if not known or not self.ready or line in self.fragments[index].lines:
+                if not known or not self.ready or lineage_hash in self.fragments[index].hashes:
                     return ()
                 self.progress.doubt(event.now_s)
                 return self._cancel(index) if self._is_alone_with(event.peer) else ()
@@ -355,11 +355,13 @@ class Collective:
     def _waits_only_for(self, peer: PeerID, index: int) -> bool:
         """Tell whether a fragment's round needs this peer, which has not begun it."""
         fragment = self.fragments[index]
-        ours = RoundBegins(index, fragment.round_version, fragment.line)
+        ours = RoundBegins(index, fragment.round_version, fragment.lineage_hash)
         return self._is_alone_with(peer) and self._calls.latest.get(index) != (peer, ours)
 
-    def _saw_line(self, peer: PeerID, line: bytes) -> None:
-        if self.progress.rivals and any(line in fragment.lines for fragment in self.fragments):
+    def _saw_hash(self, peer: PeerID, lineage_hash: bytes) -> None:
+        if self.progress.rivals and any(
+            lineage_hash in fragment.hashes for fragment in self.fragments
+        ):
             self.progress.rivals.rejoined(peer)
 
     def _called(self, now_s: float, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
@@ -371,11 +373,11 @@ class Collective:
         fragment = self.fragments[call.fragment]
         if not self.ready:
             return []
-        if call.line in fragment.lines[1:]:
-            return [Send(peer, Overtaken(call.fragment, fragment.line))]
+        if call.line in fragment.hashes[1:]:
+            return [Send(peer, Overtaken(call.fragment, fragment.lineage_hash))]
         self._calls.note(peer, call, fragment)
         if fragment.round == "none":
-            if call.line != fragment.line:
+            if call.line != fragment.lineage_hash:
                 self.progress.doubt(now_s)  # it has another outer state
             elif self.step >= self._schedule.steps:
                 self._join_last(fragment, call.version)
@@ -383,10 +385,14 @@ class Collective:
                 self._calls.hear(call.fragment, call.version, step=self.step)
         elif call.version > fragment.round_version and self._is_alone_with(peer):
             return self._cancel(call.fragment)
-        elif call.line != fragment.line and call.version <= fragment.round_version:
+        elif call.line != fragment.lineage_hash and call.version <= fragment.round_version:
             self.progress.doubt(now_s)  # the run has forked
         elif call.version < fragment.round_version and self._is_alone_with(peer):
-            return [Send(peer, RoundBegins(call.fragment, fragment.round_version, fragment.line))]
+            return [
+                Send(
+                    peer, RoundBegins(call.fragment, fragment.round_version, fragment.lineage_hash)
+                )
+            ]
         return []
 
     def _is_alone_with(self, peer: PeerID) -> bool:
@@ -464,7 +470,7 @@ class Collective:
                 fragment = self.fragments[index]
                 self._applied(now_s, fragment, finite=finite)
                 if finite:
-                    self.progress.averaged(index, fragment.line, fragment.group)
+                    self.progress.averaged(index, fragment.lineage_hash, fragment.group)
             case StateAdopted(_, index, finite):
                 taken = self.progress.adopted(index, finite=finite)
                 if finite and isinstance(job, AdoptState):
@@ -481,7 +487,7 @@ class Collective:
 
     def _adopted(self, index: int, taken: Taken, *, counted: bool) -> None:
         fragment = self.fragments[index]
-        fragment.adopt(taken.version, taken.lines, counted=counted)
+        fragment.adopt(taken.version, taken.hashes, counted=counted)
         self.divergence.retry()
         self.rejected_in_row = 0
         if self._verified:
@@ -516,7 +522,7 @@ class Collective:
             self._roll_back = True
             return ()
         fragment.round = "averaging"
-        call = RoundBegins(index, fragment.round_version, fragment.line)
+        call = RoundBegins(index, fragment.round_version, fragment.lineage_hash)
         called = self._rng.sample(self.contacts, min(CALLED_MAX, len(self.contacts)))
         return [Send(peer, call) for peer in called]
 
@@ -588,7 +594,7 @@ class Collective:
     def _apply(self, index: int) -> ApplyMean:
         fragment = self.fragments[index]
         overlapped = self.step > fragment.begun_at_step
-        return ApplyMean(index, overlapped, fragment.round_version, fragment.next_lines)
+        return ApplyMean(index, overlapped, fragment.round_version, fragment.next_hashes)
 
     def _next_due(self, index: int, after: int) -> int:
         return self._schedule.next_due(index, after)
@@ -611,7 +617,7 @@ class Collective:
         alone = all(peer in self.progress.apart for peer in self.contacts)
         alone |= version >= self._last_version and fragment.version < self._schedule.steps
         alone |= self.rejected_in_row >= REJECTIONS_MAX * len(self.fragments)
-        return BeginRound(index, version, fragment.line, weight, alone)
+        return BeginRound(index, version, fragment.lineage_hash, weight, alone)
 
     def _due(self) -> list[int]:
         """Return the fragments that have local steps and a round to start now."""
@@ -763,6 +769,6 @@ class Collective:
         return [
             effect
             for index, fragment in enumerate(self.fragments)
-            if self.progress.is_far_ahead(index, fragment.line)
+            if self.progress.is_far_ahead(index, fragment.lineage_hash)
             for effect in self._cancel(index)
         ]

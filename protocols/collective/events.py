@@ -136,7 +136,7 @@ class StateFetched:
     fragment: int
     peer: PeerID
     version: int
-    lines: tuple[bytes, ...]
+    hashes: tuple[bytes, ...]
     """Its lineage hashes, newest first; at least one."""
     has_ours: bool
     """Our outer gradient was in its newest round."""
@@ -227,7 +227,7 @@ class BeginRound:
 
     fragment: int
     version: int
-    line: bytes
+    lineage_hash: bytes
     """The lineage hash of the outer state. Only peers with the same one form a group."""
     weight: float
     """The local steps in the outer gradient; in an adaptive run, its samples."""
@@ -244,7 +244,7 @@ class ApplyMean:
     fragment: int
     overlapped: bool
     version: int
-    lines: tuple[bytes, ...]
+    hashes: tuple[bytes, ...]
     """The lineage hashes of the resulting outer state."""
     rates: OuterRates | None = None
     plan: Plan | None = None
@@ -302,7 +302,7 @@ class FetchState:
     fragment: int
     witnesses: tuple[PeerID, ...] = ()
     """Other members that report the same state. Most of them must confirm it."""
-    line: bytes = b""
+    lineage_hash: bytes = b""
     """The lineage hash of that state. What is fetched must have it in its recent history."""
     contest: Contest = ""
     repairs: bool = False

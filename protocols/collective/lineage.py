@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-from murmura.protocols.collective.messages import FragmentIndex, Line, Stance
+from murmura.protocols.collective.messages import FragmentIndex, LineageHash, Stance
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural
 
@@ -43,7 +43,7 @@ class Checksum:
     """Of the bits of an outer state. Members with the same lineage hash must have the same one."""
 
     fragment: FragmentIndex
-    line: Line
+    line: LineageHash
     value: Natural
     kind: Literal["checksum"] = "checksum"
 
@@ -51,9 +51,9 @@ class Checksum:
 Request: TypeAlias = AncestryWanted | Further | Checksum
 
 
-def is_compared(line: bytes) -> bool:
+def is_compared(lineage_hash: bytes) -> bool:
     """Tell whether members compare the bits of this state, as they do with the final one."""
-    return line[0] % _COMPARED_EVERY == 0
+    return lineage_hash[0] % _COMPARED_EVERY == 0
 
 
 def prevailing(own: PeerID, value: int, found: Mapping[PeerID, int]) -> tuple[PeerID, ...]:

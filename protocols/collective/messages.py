@@ -22,7 +22,7 @@ from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.untrusted import Tagged
 
 FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
-Line = Annotated[bytes, Size(16, 16)]
+LineageHash = Annotated[bytes, Size(16, 16)]
 """A lineage hash. It identifies a fragment's outer state by the rounds that produced it."""
 HISTORY_MAX: Final = 8
 Stance: TypeAlias = Literal["open", "unknown", "refused"]
@@ -35,7 +35,7 @@ class FragmentStatus:
 
     version: Natural
     """The local step of its last round; 0 if it has had none."""
-    lines: Annotated[tuple[Line, ...], Size(1, HISTORY_MAX)]
+    lines: Annotated[tuple[LineageHash, ...], Size(1, HISTORY_MAX)]
     """Its lineage hash, followed by those of its ancestors, newest first."""
     round: Natural
     """The version of its round in flight, which will replace this state; 0 if none."""
@@ -62,7 +62,7 @@ class RoundBegins:
 
     fragment: FragmentIndex
     version: Natural
-    line: Line
+    line: LineageHash
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class Overtaken:
     """Answers a RoundBegins: the sender's outer state descends from the announced one."""
 
     fragment: FragmentIndex
-    line: Line
+    line: LineageHash
     """The sender's lineage hash."""
 
 
@@ -83,7 +83,7 @@ class Leaving:
 class Joining:
     """In adaptive runs only: the sender has this outer state, and wants a share of the work."""
 
-    line: Line
+    line: LineageHash
 
 
 Message: TypeAlias = StatusWanted | Joining | PeerStatus | RoundBegins | Overtaken | Leaving

@@ -13,9 +13,9 @@ from typing import Final
 LEVEL_MAX: Final = 127
 
 
-def seed_of(line: bytes, member: bytes) -> bytes:
+def seed_of(lineage_hash: bytes, member: bytes) -> bytes:
     """Return the seed of a member's directions at one outer state. It is derived, and never sent."""
-    return hashlib.blake2b(b"murmura directions" + line + member, digest_size=16).digest()
+    return hashlib.blake2b(b"murmura directions" + lineage_hash + member, digest_size=16).digest()
 
 
 def quantize(slopes: Sequence[float]) -> list[int]:

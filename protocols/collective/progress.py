@@ -59,7 +59,7 @@ class Taken:
     """A state that was fetched."""
 
     version: int
-    lines: tuple[bytes, ...]
+    hashes: tuple[bytes, ...]
     has_ours: bool
     plan: Plan | None = None
     step: int = 0
@@ -184,11 +184,11 @@ class PeerProgress:
         """Record that a member did not respond."""
         self._asked.discard(peer)
 
-    def averaged(self, fragment: int, line: bytes, group: Collection[PeerID]) -> None:
+    def averaged(self, fragment: int, lineage_hash: bytes, group: Collection[PeerID]) -> None:
         """Record that a round with this group produced our new state, which may outdate a poll."""
         self._groups[fragment] = group
         self._overtaken |= {(peer, fragment) for peer in group if peer in self._answers}
-        if self._behind.get(fragment, ())[:1] == (line,):
+        if self._behind.get(fragment, ())[:1] == (lineage_hash,):
             del self._behind[fragment]
             if fragment in self._wanted:
                 self._wanted[fragment].donors.clear()
@@ -200,13 +200,13 @@ class PeerProgress:
         self._fetching = None
         wanted = self._wanted[event.fragment]
         # The source may have advanced since it reported that state.
-        if isinstance(event, StateFetched) and wanted.verdict.line in event.lines:
+        if isinstance(event, StateFetched) and wanted.verdict.lineage_hash in event.hashes:
             self._fetched[event.fragment] = Taken(
-                event.version, event.lines, event.has_ours, event.plan, wanted.step
+                event.version, event.hashes, event.has_ours, event.plan, wanted.step
             )
             wanted.donors.clear()
             if wanted.verdict.contest:
-                self._behind[event.fragment] = event.lines[:2]
+                self._behind[event.fragment] = event.hashes[:2]
         elif self.rivals and wanted.verdict.contest:
             was_tested = isinstance(event, StateFailed) and event.was_tested
             self.rivals.failed(event.now_s, [event.peer], was_tested=was_tested)
@@ -265,9 +265,9 @@ class PeerProgress:
         """Tell whether the last poll found a state to adopt for this fragment."""
         return fragment in self._behind
 
-    def is_far_ahead(self, fragment: int, line: bytes) -> bool:
-        """Tell whether the members' state is not a child of `line`, so our round cannot produce it."""
-        return line not in self._behind.get(fragment, (line,))
+    def is_far_ahead(self, fragment: int, lineage_hash: bytes) -> bool:
+        """Tell whether the members' state is not a child of `lineage_hash`, so our round cannot produce it."""
+        return lineage_hash not in self._behind.get(fragment, (lineage_hash,))
 
     def go_on(
         self, now_s: float, contacts: Sequence[PeerID], mine: Sequence[FragmentStatus]
@@ -401,7 +401,9 @@ class PeerProgress:
                 donor, verdict = wanted.donors.pop(), wanted.verdict
                 others = tuple(peer for peer in verdict.donors if peer != donor)[:WITNESSES_MAX]
                 repairs = index in self.repairs
-                return [FetchState(donor, index, others, verdict.line, verdict.contest, repairs)]
+                return [
+                    FetchState(donor, index, others, verdict.lineage_hash, verdict.contest, repairs)
+                ]
         if self._fetched:
             return []  # they are adopted first
         if not self._behind:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX, Digest
-from murmura.protocols.collective.messages import FragmentIndex, Line
+from murmura.protocols.collective.messages import FragmentIndex, LineageHash
 from murmura.protocols.collective.plan import Name, OuterRates, Plan
 from murmura.protocols.schema import Natural, Size
 
@@ -16,7 +16,7 @@ class RoundWanted:
     """Asks for the round that followed a state: its `PastRound`, or one chunk of its mean."""
 
     fragment: FragmentIndex
-    line: Line
+    line: LineageHash
     chunk: Natural | None = None
 
 
@@ -25,7 +25,7 @@ class PastRound:
     """The description of an applied round, identical at all peers that applied it."""
 
     version: Natural
-    line: Line
+    line: LineageHash
     """The lineage hash of the resulting state."""
     members: Annotated[tuple[Name, ...], Size(1, MEMBERS_MAX)]
     shards: Annotated[tuple[Natural, ...], Size(1, MEMBERS_MAX)]

@@ -118,8 +118,10 @@ class Rivals:
         donors = [peer for peer in further if self._may_test(now_s, peer)]
         if not donors:
             return None
-        line = max((further[peer].version, further[peer].lines[0]) for peer in donors)[1]
-        return Verdict(line, tuple(p for p in donors if further[p].lines[0] == line), "further")
+        lineage_hash = max((further[peer].version, further[peer].lines[0]) for peer in donors)[1]
+        return Verdict(
+            lineage_hash, tuple(p for p in donors if further[p].lines[0] == lineage_hash), "further"
+        )
 
     def _may_test(self, now_s: float, peer: PeerID) -> bool:
         return self._is_member(peer) and not self._is_paused(now_s, peer)

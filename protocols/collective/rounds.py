@@ -11,13 +11,13 @@ from murmura.protocols.collective.messages import HISTORY_MAX, FragmentStatus
 from murmura.protocols.collective.plan import Plan
 from murmura.protocols.ids import PeerID
 
-FIRST_LINE: Final = hashlib.blake2b(b"murmura outer state", digest_size=16).digest()
+FIRST_HASH: Final = hashlib.blake2b(b"murmura outer state", digest_size=16).digest()
 """The lineage hash of the run's initial parameters."""
 
 
-def line_after(line: bytes, version: int, group: Collection[PeerID]) -> bytes:
+def hash_after(lineage_hash: bytes, version: int, group: Collection[PeerID]) -> bytes:
     """Return the lineage hash after a round: a hash of the previous one, the version and the group."""
-    digest = hashlib.blake2b(line + version.to_bytes(8, "big"), digest_size=16)
+    digest = hashlib.blake2b(lineage_hash + version.to_bytes(8, "big"), digest_size=16)
     for peer in sorted(group):
         digest.update(len(peer).to_bytes(2, "big") + peer)
     return digest.digest()
@@ -37,7 +37,7 @@ class Fragment:
 
     version: int = 0
     """The step of its last round."""
-    lines: tuple[bytes, ...] = (FIRST_LINE,)
+    hashes: tuple[bytes, ...] = (FIRST_HASH,)
     """The lineage hashes of its outer state, newest first."""
     trained: int = 0
     """Local steps that no applied mean includes yet."""
@@ -60,13 +60,13 @@ class Fragment:
     """The plan of its next round, in an adaptive run."""
 
     @property
-    def line(self) -> bytes:
-        return self.lines[0]
+    def lineage_hash(self) -> bytes:
+        return self.hashes[0]
 
     @property
     def status(self) -> FragmentStatus:
         return FragmentStatus(
-            self.version, self.lines, self.round_version if self.round != "none" else 0
+            self.version, self.hashes, self.round_version if self.round != "none" else 0
         )
 
     @property
@@ -83,14 +83,14 @@ class Fragment:
         self.submitted = self.trained
 
     @property
-    def next_lines(self) -> tuple[bytes, ...]:
+    def next_hashes(self) -> tuple[bytes, ...]:
         """Its lineage hashes once the arrived mean is applied."""
-        line = line_after(self.line, self.round_version, self.group)
-        return (line, *self.lines)[:HISTORY_MAX]
+        lineage_hash = hash_after(self.lineage_hash, self.round_version, self.group)
+        return (lineage_hash, *self.hashes)[:HISTORY_MAX]
 
     def averaged(self) -> None:
         """Record that the mean was applied to the outer state."""
-        self.lines = self.next_lines
+        self.hashes = self.next_hashes
         self.version = self.round_version
         self.trained -= self.submitted
         self.may_count = 0
@@ -105,9 +105,9 @@ class Fragment:
             return False
         return has_ours if version == self.may_count else True
 
-    def adopt(self, version: int, lines: tuple[bytes, ...], *, counted: bool) -> None:
+    def adopt(self, version: int, hashes: tuple[bytes, ...], *, counted: bool) -> None:
         """Adopt a member's outer state, and keep the local steps that it does not include."""
-        self.version, self.lines, self.called_to = version, lines[:HISTORY_MAX], 0
+        self.version, self.hashes, self.called_to = version, hashes[:HISTORY_MAX], 0
         if counted:
             self.trained -= self.submitted
             self.may_count = 0

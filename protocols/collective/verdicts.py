@@ -21,8 +21,7 @@ from murmura.protocols.ids import PeerID
 class Verdict:
     """The outer state to adopt for one fragment, and the members that have it."""
 
-    line: bytes
-    """Its lineage hash."""
+    lineage_hash: bytes
     donors: tuple[PeerID, ...]
     contest: Contest = ""
 
@@ -42,17 +41,17 @@ def judge(
       counts: whether our own state has a vote. That of a peer that has just joined does not.
       alongside: further members that are within a round of us, and so vote for our state.
     """
-    line = mine.lines[0]
-    same = [peer for peer, status in found.items() if status.lines[0] == line]
-    ahead = {p: s for p, s in found.items() if line in s.lines[1:]}
-    others = {p: s for p, s in found.items() if s.lines[0] != line and p not in ahead}
+    lineage_hash = mine.lines[0]
+    same = [peer for peer, status in found.items() if status.lines[0] == lineage_hash]
+    ahead = {p: s for p, s in found.items() if lineage_hash in s.lines[1:]}
+    others = {p: s for p, s in found.items() if s.lines[0] != lineage_hash and p not in ahead}
     votes = len(same) + int(counts) + alongside
     if ahead and len(ahead) >= votes:
         return _most_common(ahead)
     if not others:
         return None
     verdict = _most_common(others)
-    if verdict.line in mine.lines:  # they are behind us, on our own lineage
+    if verdict.lineage_hash in mine.lines:  # they are behind us, on our own lineage
         return verdict if len(verdict.donors) > votes else None
     if len(verdict.donors) != votes:
         return verdict if len(verdict.donors) > votes else None
@@ -67,9 +66,11 @@ def _most_common(found: Mapping[PeerID, FragmentStatus]) -> Verdict:
     """Return the most common state, and on a tie the newest."""
     count = Counter(status.lines[0] for status in found.values())
     version = {status.lines[0]: status.version for status in found.values()}
-    line = max(count, key=lambda line: (count[line], version[line], line))
-    donors = sorted(peer for peer, status in found.items() if status.lines[0] == line)
-    return Verdict(line, tuple(donors))
+    lineage_hash = max(
+        count, key=lambda lineage_hash: (count[lineage_hash], version[lineage_hash], lineage_hash)
+    )
+    donors = sorted(peer for peer, status in found.items() if status.lines[0] == lineage_hash)
+    return Verdict(lineage_hash, tuple(donors))
 
 
 def step_of(statuses: Mapping[PeerID, PeerStatus]) -> int:

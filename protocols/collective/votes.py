@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
-from murmura.protocols.collective.messages import FragmentIndex, Line
+from murmura.protocols.collective.messages import FragmentIndex, LineageHash
 from murmura.protocols.collective.plan import Name
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, Size
@@ -19,7 +19,7 @@ class VoteWanted:
 
     fragment: FragmentIndex
     version: Natural
-    line: Line
+    line: LineageHash
 
 
 @dataclass(frozen=True, slots=True)

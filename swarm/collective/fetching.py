@@ -48,12 +48,12 @@ class Fetched:
         """
         ours, before, history = replica.ancestry, replica.histories[0], self.history
         parted_at: int | None = before.version
-        if before.lines[0] not in history.lines and self.ancestry:
+        if before.hashes[0] not in history.hashes and self.ancestry:
             parted_at = ours.parted_at(self.ancestry, member_name(me))
-        elif before.lines[0] not in history.lines:
+        elif before.hashes[0] not in history.hashes:
             parted_at = ours.until(member_name(self.donor))
         parted_at = min(before.version if parted_at is None else parted_at, history.version)
-        theirs = self.ancestry or Ancestry.of(history.version, history.lines[0], history.members)
+        theirs = self.ancestry or Ancestry.of(history.version, history.hashes[0], history.members)
         joined = ours.replaced_by(theirs, history.version, parted_at)
         return joined, parted_at if parted_at < before.version else None
 
@@ -114,13 +114,13 @@ class Fetcher:
         has_ours = member_name(self._context.me) in history.members
         now_s = trio.current_time()
         return StateFetched(
-            now_s, fragment, peer, history.version, history.lines, has_ours, history.plan
+            now_s, fragment, peer, history.version, history.hashes, has_ours, history.plan
         )
 
     async def _contested(self, wanted: FetchState, defence: Defence) -> Fetched | None:
         """Test the whole model, because fragments of two lineages do not work together."""
         state = self._tested.pop(wanted.fragment, None)
-        if state is not None and wanted.line in state.history.lines:
+        if state is not None and wanted.lineage_hash in state.history.hashes:
             return state
         self._tested.clear()
         states = [

@@ -28,7 +28,7 @@ def fitted(history: History, run: RunSpec) -> History:
         plan = plan and resumed_plan(budget_of(run), plan, version)
         # A member that skips this phase keeps the old values, so these need another lineage hash.
         changes = version.to_bytes(8, "big") + (to_bytes(plan) if plan else b"")
-        line = hashlib.blake2b(history.lines[0] + changes, digest_size=16).digest()
-        lines = (line, *history.lines)[:HISTORY_MAX]
-        return replace(history, version=version, lines=lines, plan=plan)
+        lineage_hash = hashlib.blake2b(history.hashes[0] + changes, digest_size=16).digest()
+        hashes = (lineage_hash, *history.hashes)[:HISTORY_MAX]
+        return replace(history, version=version, hashes=hashes, plan=plan)
     return history

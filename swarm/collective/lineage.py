@@ -80,9 +80,9 @@ class Lineage:
                 return Answer(encode(self._replica.ancestry))
             case Further():
                 return Answer(encode(StanceTaken(self._stance_on(incoming.peer))))
-            case Checksum(fragment, line, value):
+            case Checksum(fragment, lineage_hash, value):
                 for own in self._checksums:
-                    if (own.fragment, own.line) == (fragment, line):
+                    if (own.fragment, own.line) == (fragment, lineage_hash):
                         if own.value != value and incoming.peer in self._core.contacts:
                             self._compare_soon(own)
                         return Answer(encode(own))
@@ -134,7 +134,7 @@ class Lineage:
             block = replica.fragments.read(replica.outer.parameters, fragment, span)
             value = zlib.crc32(bytes_of(block), value)
             advance()
-        return Checksum(fragment, replica.histories[fragment].lines[0], value)
+        return Checksum(fragment, replica.histories[fragment].hashes[0], value)
 
     def compare(self, checksum: Checksum) -> None:
         """Compare our checksum with those of the members."""
@@ -148,7 +148,7 @@ class Lineage:
 
     def _compare_soon(self, checksum: Checksum) -> None:
         self._uncompared.setdefault(checksum.fragment, checksum)
-        if checksum.line == self._replica.histories[checksum.fragment].lines[0]:
+        if checksum.line == self._replica.histories[checksum.fragment].hashes[0]:
             self._uncompared[checksum.fragment] = checksum
         self._is_due.set()
 

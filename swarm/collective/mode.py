@@ -329,7 +329,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 {
                     "numbers": replica.fragments.size(index),
                     "averaged_at_step": fragment.version,
-                    "line": fragment.line.hex()[:8],
+                    "line": fragment.lineage_hash.hex()[:8],
                     "round": fragment.round,
                     "steps_not_averaged": fragment.trained,
                 }
@@ -377,7 +377,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         def matches(note: bytes) -> bool:
             """Both sides of a partition reach the same versions, with different lineages."""
             stored = histories_of(note, len(replica.histories)) or ()
-            return [h.lines for h in stored] == [h.lines for h in replica.histories]
+            return [h.hashes for h in stored] == [h.hashes for h in replica.histories]
 
         return (
             Part(

@@ -187,7 +187,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
                     return await self.averager.average(
                         f"{OUTER}/{wanted.fragment}", wanted.version, proposal,
                         self.defence.weight(wanted.weight),
-                        common=wanted.line, note=wanted.note, codec=codec,
+                        common=wanted.lineage_hash, note=wanted.note, codec=codec,
                     )  # fmt: skip
             raise RoundAbortedError("it was cancelled", newest=wanted.version, begun=begun)
 
@@ -214,7 +214,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         mean, record.mean, record.proposal = record.mean, None, None
         assert mean is not None
         members = tuple(map(member_name, mean.weights))
-        history = History(wanted.version, wanted.lines, members, wanted.plan)
+        history = History(wanted.version, wanted.hashes, members, wanted.plan)
         step = functools.partial(
             self.replica.apply, fragment, mean.vector, history,
             overlapped=wanted.overlapped, rates=wanted.rates,
@@ -236,7 +236,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         if fragment == 0:
             self.defence.advanced()
         await self._hooks.averaged()
-        if len(members) > 1 and is_compared(history.lines[0]):
+        if len(members) > 1 and is_compared(history.hashes[0]):
             await self.sync.compare_bits(fragment)
 
     # --- 6. the end of the run ---

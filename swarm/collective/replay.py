@@ -85,24 +85,29 @@ class Replay:
         """Keep a round that has been applied."""
         past = PastRound(
             version=history.version,
-            line=history.lines[0],
+            line=history.hashes[0],
             members=history.members,
             shards=tuple(shard.stop - shard.start for shard in shards),
             digest=await self._thread.run_own(digest_of, chunks),
             rates=rates,
             plan=history.plan,
         )
-        self._keep(self._kept[fragment], fragment, history.lines[1], past, chunks)
+        self._keep(self._kept[fragment], fragment, history.hashes[1], past, chunks)
 
     def adopted(self, fragment: int) -> None:
         """The state that was fetched last is now ours, so others can replay its rounds from us."""
-        for line, (past, chunks) in self._replayed.pop(fragment, {}).items():
-            self._keep(self._kept[fragment], fragment, line, past, chunks)
+        for lineage_hash, (past, chunks) in self._replayed.pop(fragment, {}).items():
+            self._keep(self._kept[fragment], fragment, lineage_hash, past, chunks)
 
     def _keep(
-        self, kept: _Rounds, fragment: int, line: bytes, past: PastRound, chunks: tuple[Chunk, ...]
+        self,
+        kept: _Rounds,
+        fragment: int,
+        lineage_hash: bytes,
+        past: PastRound,
+        chunks: tuple[Chunk, ...],
     ) -> None:
-        kept[line] = past, chunks
+        kept[lineage_hash] = past, chunks
         size = sum(tensor.data.nbytes for chunk in chunks for tensor in chunk)
         outer, parameters = self._replica.outer, self._replica.fragments.size(fragment)
         room = _SPARE_BYTES * parameters // len(outer.parameters)
@@ -116,10 +121,10 @@ class Replay:
         wanted = decode_untrusted(RoundWanted, incoming.message)
         if wanted.fragment >= len(self._replica.histories):
             raise RemoteProtocolError("there is no such fragment")
-        lines, kept = self._replica.histories[wanted.fragment].lines, self._kept[wanted.fragment]
-        if wanted.line == lines[0] and wanted.chunk is None:
+        hashes, kept = self._replica.histories[wanted.fragment].hashes, self._kept[wanted.fragment]
+        if wanted.line == hashes[0] and wanted.chunk is None:
             return Answer()
-        if not _leads_to(kept, wanted.line, lines):
+        if not _leads_to(kept, wanted.line, hashes):
             raise Refusal("not-here", "this peer does not have that round")
         past, chunks = kept[wanted.line]
         if wanted.chunk is None:
@@ -137,17 +142,17 @@ class Replay:
         replayed: _Rounds = {}
         try:
             while rounds < self._rounds_kept and (past := await self._next_round(wanted, history)):
-                lines = (past.line, *history.lines)[:HISTORY_MAX]
-                if wanted.line in history.lines and wanted.line not in lines:
+                hashes = (past.line, *history.hashes)[:HISTORY_MAX]
+                if wanted.lineage_hash in history.hashes and wanted.lineage_hash not in hashes:
                     break  # the core would no longer recognize the state that it asked for
-                after = History(past.version, lines, past.members, past.plan)
-                mean, chunks = await self._mean(wanted, history.lines[0], past, outer)
+                after = History(past.version, hashes, past.members, past.plan)
+                mean, chunks = await self._mean(wanted, history.hashes[0], past, outer)
                 step = functools.partial(
                     self._replica.step_outer, outer, fragment, mean, history, after,
                     last=past.version >= self._steps, rates=past.rates,
                 )  # fmt: skip
                 await self._thread.run_own(step)
-                self._keep(replayed, fragment, history.lines[0], past, chunks)
+                self._keep(replayed, fragment, history.hashes[0], past, chunks)
                 history, rounds = after, rounds + 1
         except (*CALL_FAILURES, NonFiniteError) as error:
             log.info(
@@ -156,7 +161,7 @@ class Replay:
                 error,
             )
             return None
-        if not rounds or wanted.line not in history.lines:
+        if not rounds or wanted.lineage_hash not in history.hashes:
             return None
         self._replayed[fragment] = replayed
         self.rounds_replayed += rounds
@@ -165,7 +170,7 @@ class Replay:
 
     async def _next_round(self, wanted: FetchState, history: History) -> PastRound | None:
         """Return the donor's next round. If there are witnesses, one of them must confirm it."""
-        request = RoundWanted(wanted.fragment, history.lines[0])
+        request = RoundWanted(wanted.fragment, history.hashes[0])
         past = await self._ask(wanted.peer, request)
         if past is None or not wanted.witnesses:
             return past
@@ -189,7 +194,7 @@ class Replay:
         return past
 
     async def _mean(
-        self, wanted: FetchState, line: bytes, past: PastRound, outer: OuterMethod
+        self, wanted: FetchState, lineage_hash: bytes, past: PastRound, outer: OuterMethod
     ) -> tuple[EncodedVector, tuple[Chunk, ...]]:
         shards = itertools.pairwise(itertools.accumulate(past.shards, initial=0))
         spans = [span for ends in shards for span in chunk_spans(slice(*ends), CHUNK_ELEMENTS)]
@@ -197,7 +202,7 @@ class Replay:
         of_proposals = own_codec or codecs.CODECS[self._replica.spec.codec]
         codec, chunks = codecs.codec_of_means(of_proposals, len(past.members)), []
         for index, span in enumerate(spans):
-            request = encode(RoundWanted(wanted.fragment, line, index))
+            request = encode(RoundWanted(wanted.fragment, lineage_hash, index))
             answer = await self._caller.call(
                 wanted.peer, REPLAY_SERVICE, request, deadline_s=_CHUNK_S
             )
@@ -215,11 +220,11 @@ class Replay:
         return EncodedVector(codec, spans, chunks), tuple(chunks)
 
 
-def _leads_to(kept: _Rounds, line: bytes, lines: Sequence[bytes]) -> bool:
-    """Tell whether kept rounds lead from a state to one of `lines`, and not into an abandoned fork."""
+def _leads_to(kept: _Rounds, lineage_hash: bytes, hashes: Sequence[bytes]) -> bool:
+    """Tell whether kept rounds lead from a state to one of `hashes`, and not into an abandoned fork."""
     for _ in kept:
-        if line not in kept:
+        if lineage_hash not in kept:
             break
-        if (line := kept[line][0].line) in lines:
+        if (lineage_hash := kept[lineage_hash][0].line) in hashes:
             return True
     return False

@@ -30,17 +30,17 @@ async def same_lineage(
     """Return the peers whose state is ours or descends from it. Others may list discarded work."""
     if not section.get("fragments"):
         return []
-    line = section["fragments"][0]["line"]
+    lineage_hash = section["fragments"][0]["line"]
     states: dict[PeerID, FragmentStatus] = {}
     async with trio.open_nursery() as nursery:
         for peer in peers:
             nursery.start_soon(_ask, caller, peer, states)
     if states and role == "standby":  # it does not keep its own state current
-        line = max(states.values(), key=lambda state: state.version).lines[0].hex()
+        lineage_hash = max(states.values(), key=lambda state: state.version).lines[0].hex()
     return [
         peer
         for peer, state in states.items()
-        if any(known.hex().startswith(line) for known in state.lines)
+        if any(known.hex().startswith(lineage_hash) for known in state.lines)
     ]
 
 

@@ -46,7 +46,7 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
             budget = budget_of(self._run)
             plan = first_plan(budget, min(learner.trained, budget.steps - 1))
         replica.histories = [
-            History(lines=(_line_of(replica, index),), plan=plan)
+            History(hashes=(_initial_hash(replica, index),), plan=plan)
             for index in range(len(replica.fragments))
         ]
         if learner.statistics:
@@ -109,7 +109,7 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
                 await trio.sleep(_POLL_S)
 
 
-def _line_of(replica: Replica, fragment: int) -> bytes:
+def _initial_hash(replica: Replica, fragment: int) -> bytes:
     """Hash a script's initial parameters, because each script initializes its own."""
     initial = replica.fragments.read(replica.outer.parameters, fragment)
     return hashlib.blake2b(bytes_of(initial), digest_size=16).digest()

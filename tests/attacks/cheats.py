@@ -60,7 +60,7 @@ def hands_in(attack: Callable[[], Attack], *, after: int = 0) -> Kind:
 
 def _work_of(replica, peer):
     """All samples are public, so an attacker can compute what the honest peers submit."""
-    replayed = replica.inner.begin_again(replica.histories[0].lines[0], peer)
+    replayed = replica.inner.begin_again(replica.histories[0].hashes[0], peer)
     for _ in range(replica.inner.own.steps):
         replayed.train()
     return replayed.outcome()

@@ -27,8 +27,8 @@ WORDS = [
 
 def write_text(path, words=WORDS):
     rng = random.Random(0)
-    lines = (" ".join(rng.choices(words, k=12)) + ".\n\n" for _ in range(1500))
-    path.write_text("".join(lines))
+    hashes = (" ".join(rng.choices(words, k=12)) + ".\n\n" for _ in range(1500))
+    path.write_text("".join(hashes))
     return path
 
 

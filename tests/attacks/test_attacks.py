@@ -130,7 +130,7 @@ def test_a_newcomer_that_is_given_a_false_model_does_not_take_it(tmp_path: Path)
         await swarm.until(lambda: newcomer.peer.core.rounds >= 3 or bool(newcomer.proven))
         assert not swarm.liars_found, "a liar's word had it banned"
         await swarm.until(
-            lambda: newcomer.replica.histories[0].lines[0] == honest.replica.histories[0].lines[0]
+            lambda: newcomer.replica.histories[0].hashes[0] == honest.replica.histories[0].hashes[0]
         )
 
     play(tmp_path, script)
@@ -156,12 +156,14 @@ def test_whoever_comes_with_many_identities_does_not_put_its_model_in_place_of_t
         # One that missed the first rounds is on probation. With fewer than three others past it, a
         # member also polls new peers (docs/security.md).
         await swarm.until(lambda: all(map(knows_all_honest_peers, honest)))
-        theirs = {line for node in crowd for line in node.replica.histories[0].lines[:-1]}
+        theirs = {
+            lineage_hash for node in crowd for lineage_hash in node.replica.histories[0].hashes[:-1]
+        }
         swarm.meet()
         rounds = {node: node.peer.core.rounds for node in honest}
 
         def has_given_way() -> bool:
-            return any(theirs.intersection(node.replica.histories[0].lines) for node in honest)
+            return any(theirs.intersection(node.replica.histories[0].hashes) for node in honest)
 
         await swarm.until(
             lambda: (

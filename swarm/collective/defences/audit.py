@@ -38,7 +38,7 @@ class Audit(Defence):
             validators=run.security.validators,
             steps_min=lambda version: 0.0 if version >= last else early,
             steps_max=loop.steps_max,
-            submitted=lambda: (replica.histories[0].lines[0], loop.own.steps),
+            submitted=lambda: (replica.histories[0].hashes[0], loop.own.steps),
             recompute=self._recompute,
             proven=context.proven,
             judges=lambda: frozenset(filter(loop.is_judge, (self._me, *self._found))),
@@ -63,9 +63,9 @@ class Audit(Defence):
     def detail(self) -> dict[str, Any]:
         return {"work_used": self.is_used(self._me)}
 
-    async def _recompute(self, line: bytes, peer: PeerID, steps: int) -> Tensor | None:
+    async def _recompute(self, lineage_hash: bytes, peer: PeerID, steps: int) -> Tensor | None:
         """Recompute a peer's outer gradient, one job per step so that our own training continues."""
-        replayed = await self._compute.run_own(self._loop.begin_again, line, peer)
+        replayed = await self._compute.run_own(self._loop.begin_again, lineage_hash, peer)
         if replayed is None:
             return None
         for _ in range(steps):

@@ -229,7 +229,7 @@ class Screening(Defence):
         ballots = self._ballots[wanted.fragment]
         if len(ballots) >= _BALLOTS_KEPT:
             ballots.popleft().asking.cancel()
-        ballots.append(_Ballot(VoteWanted(wanted.fragment, wanted.version, wanted.line)))
+        ballots.append(_Ballot(VoteWanted(wanted.fragment, wanted.version, wanted.lineage_hash)))
         return ballots[-1]
 
     async def _decide(

@@ -12,15 +12,15 @@ from torch import Tensor
 from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.collective.plan import PLAN_BYTES, Plan, from_bytes_untrusted, to_bytes
-from murmura.protocols.collective.rounds import FIRST_LINE
+from murmura.protocols.collective.rounds import FIRST_HASH
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.verification.probation import NAME_BYTES
 from murmura.swarm.hosting.module import STEP
 
 PLAN: Final = "plan"
-LINES: Final = "lines"
+HASHES: Final = "lines"
 MEMBERS: Final = "members"
-_LINE_BYTES: Final = 16
+_HASH_BYTES: Final = 16
 _MEMBER_BYTES: Final = NAME_BYTES
 
 
@@ -29,14 +29,14 @@ class History:
     """The identity of a fragment's outer state: its version and its recent lineage hashes."""
 
     version: int = 0
-    lines: tuple[bytes, ...] = (FIRST_LINE,)
+    hashes: tuple[bytes, ...] = (FIRST_HASH,)
     members: tuple[bytes, ...] = ()
     """The `member_name` of each peer whose outer gradient was in the latest round."""
     plan: Plan | None = None
 
     def tensors(self, *, with_plan: bool) -> dict[str, Tensor]:
         return {
-            LINES: _packed(self.lines, HISTORY_MAX, _LINE_BYTES),
+            HASHES: _packed(self.hashes, HISTORY_MAX, _HASH_BYTES),
             MEMBERS: _packed(self.members, MEMBERS_MAX, _MEMBER_BYTES),
             STEP: torch.tensor(self.version, dtype=torch.int64),
             **({PLAN: _plan_tensor(self.plan)} if with_plan else {}),
@@ -45,11 +45,11 @@ class History:
 
 def history_untrusted(version: int, tensors: Mapping[str, Tensor]) -> History:
     """Read the history of a fetched outer state. Raises RemoteProtocolError."""
-    lines = _unpacked(tensors[LINES])
-    if not lines:
+    hashes = _unpacked(tensors[HASHES])
+    if not hashes:
         raise RemoteProtocolError("a fetched outer state has no history")
     plan = _plan_untrusted(version, tensors[PLAN]) if PLAN in tensors else None
-    return History(version, lines, _unpacked(tensors[MEMBERS]), plan)
+    return History(version, hashes, _unpacked(tensors[MEMBERS]), plan)
 
 
 def _plan_tensor(plan: Plan | None) -> Tensor:

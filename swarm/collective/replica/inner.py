@@ -18,7 +18,7 @@ from murmura.swarm.learner.perturbation import Perturbation
 class Base:
     """An outer state from which local steps start."""
 
-    line: bytes
+    lineage_hash: bytes
     version: int
     parameters: Tensor
     """(n,) float32, read-only."""

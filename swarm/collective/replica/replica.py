@@ -19,7 +19,7 @@ from murmura.protocols.collective.plan import (
     from_bytes_untrusted,
     to_bytes,
 )
-from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
+from murmura.protocols.collective.rounds import FIRST_HASH, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.traits import PLUG_IN
 from murmura.protocols.earlier_names import formerly
@@ -74,7 +74,7 @@ class Replica:
         self.outer.spool_folder = folder
         self.histories = [History() for _ in names]
         """Updated on the compute thread together with the outer state."""
-        self.ancestry = Ancestry.of(0, FIRST_LINE)
+        self.ancestry = Ancestry.of(0, FIRST_HASH)
         self.step = 0
         """The run's step, copied from the core so that it survives a restart of the core."""
         self.trained = [0] * len(names)
@@ -87,7 +87,7 @@ class Replica:
 
     @property
     def _base(self) -> Base:
-        return Base(self.histories[0].lines[0], self.histories[0].version, self.outer.parameters)
+        return Base(self.histories[0].hashes[0], self.histories[0].version, self.outer.parameters)
 
     @property
     def is_alone(self) -> bool:
@@ -158,7 +158,7 @@ class Replica:
         if fragment == 0:
             self.ancestry = self.ancestry.after(
                 history.version,
-                history.lines[0],
+                history.hashes[0],
                 history.members,
                 is_new_group=history.members != before.members,
             )
@@ -315,7 +315,7 @@ class Replica:
             ]
         self.inner.recall(note)
         first = self.histories[0]
-        self.ancestry = Ancestry.of(first.version, first.lines[0], first.members)
+        self.ancestry = Ancestry.of(first.version, first.hashes[0], first.members)
         with suppress(KeyError, SchemaError):
             self.ancestry = decode(Ancestry, note[_ANCESTRY])
 
@@ -327,14 +327,14 @@ class Replica:
     @property
     def base(self) -> bytes:
         """The lineage hashes of the outer state from which the local model started."""
-        return b"".join(history.lines[0] for history in self.histories)
+        return b"".join(history.hashes[0] for history in self.histories)
 
     def kept(self) -> list[Fragment]:
         """Return the fragments' initial state for the core."""
         found = []
         for index, history in enumerate(self.histories):
             fragment = Fragment(
-                history.version, history.lines, trained=self.trained[index], plan=history.plan
+                history.version, history.hashes, trained=self.trained[index], plan=history.plan
             )
             if index in self.maybe_submitted:
                 fragment.submitted, fragment.may_count = (

@@ -43,7 +43,10 @@ class SlopeLoop(InnerLoop):
         learner.trained = step + 1
         if batch is None:
             return TrainedBatch(0.0, finite=True, samples=0)
-        seed, direction = seed_of(base.line, self._name), len(self._slopes) % self._directions
+        seed, direction = (
+            seed_of(base.lineage_hash, self._name),
+            len(self._slopes) % self._directions,
+        )
         plus, minus = (
             learner.perturbed_loss(base.parameters, Perturbation.along(seed, direction, by), batch)
             for by in (EPSILON, -EPSILON)
@@ -65,7 +68,7 @@ class SlopeLoop(InnerLoop):
     def update_of(self, mean: Vector, before: History, after: History) -> Perturbation:
         """`mean` is the concatenation of the members' measurements."""
         payloads = mean[:].view(len(after.members), -1).int().tolist()
-        seeds = [seed_of(before.lines[0], member) for member in after.members]
+        seeds = [seed_of(before.hashes[0], member) for member in after.members]
         steps = self._run.training.steps
         middle = max(0.0, min(after.version, steps) - self._directions / 2)
         rate = learning_rate(self._run.optimizer, step=middle, steps=steps, cos=exact_cos)

@@ -42,7 +42,7 @@ class LocalSteps:
     def begin(self, base: Base, peer: PeerID) -> None:
         """Restart from an outer state, with the batches of `peer`."""
         self._base = base
-        seed = digest("local steps", base.line, bytes(peer))
+        seed = digest("local steps", base.lineage_hash, bytes(peer))
         self.learner.hosted.restart(base.parameters)
         part = int.from_bytes(seed[:8], "big") % self._task.partitions
         self._batches = self._task.batches(part, salt=seed[8:24])
@@ -85,8 +85,8 @@ class VerifiedLoop(InnerLoop):
         return self.own.train()
 
     def restart(self, base: Base) -> None:
-        self._bases.pop(base.line, None)
-        base = self._bases[base.line] = replace(base, parameters=base.parameters.clone())
+        self._bases.pop(base.lineage_hash, None)
+        base = self._bases[base.lineage_hash] = replace(base, parameters=base.parameters.clone())
         while len(self._bases) > KEPT_MAX + 2:  # the one in training, and one that is accused
             del self._bases[next(iter(self._bases))]
         self.own.begin(base, self._me)
@@ -103,9 +103,9 @@ class VerifiedLoop(InnerLoop):
     def is_judge(self, peer: PeerID) -> bool:
         return self.worked.is_judge(member_name(peer))
 
-    def begin_again(self, line: bytes, peer: PeerID) -> LocalSteps | None:
+    def begin_again(self, lineage_hash: bytes, peer: PeerID) -> LocalSteps | None:
         """Prepare to recompute a peer's steps from an outer state; None if that is no longer kept."""
-        base = self._bases.get(line)
+        base = self._bases.get(lineage_hash)
         if base is None:
             return None
         if self._replayed is None:

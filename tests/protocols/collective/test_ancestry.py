@@ -7,24 +7,27 @@ import pytest
 
 from murmura.protocols.collective.ancestry import KEPT_MAX, Ancestry
 from murmura.protocols.collective.plan import member_name
-from murmura.protocols.collective.rounds import FIRST_LINE, line_after
+from murmura.protocols.collective.rounds import FIRST_HASH, hash_after
 from murmura.protocols.schema import decode, encode
 from murmura.swarm.calls.endpoints import HEADER_BYTES
 from tests.sim.collective.world import peer
 
 ME = member_name(peer(0))
-START = Ancestry.of(0, FIRST_LINE), FIRST_LINE, ()
+START = Ancestry.of(0, FIRST_HASH), FIRST_HASH, ()
 
 
 def after(state, *groups):
     """Return (ancestry, line, last group) after a round of ten steps with each group."""
-    ancestry, line, last = state
+    ancestry, lineage_hash, last = state
     for group in groups:
         version, peers = ancestry.version + 10, list(map(peer, group))
-        line = line_after(line, version, peers)
+        lineage_hash = hash_after(lineage_hash, version, peers)
         names = list(map(member_name, peers))
-        ancestry, last = ancestry.after(version, line, names, is_new_group=group != last), group
-    return ancestry, line, last
+        ancestry, last = (
+            ancestry.after(version, lineage_hash, names, is_new_group=group != last),
+            group,
+        )
+    return ancestry, lineage_hash, last
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -18,16 +18,16 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.messages import PeerStatus, RoundBegins
-from murmura.protocols.collective.rounds import FIRST_LINE, Fragment
+from murmura.protocols.collective.rounds import FIRST_HASH, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.core import ContactsFound, Received, Tick, Trained
 from murmura.protocols.ids import PeerID
 from tests.sim.collective.world import Node, World, peer
 
 
-def lines(world: World) -> set[tuple[bytes, ...]]:
+def hashes(world: World) -> set[tuple[bytes, ...]]:
     """Return the outer states that there are: one, where all agree."""
-    return {tuple(f.line for f in node.core.fragments) for node in present(world)}
+    return {tuple(f.lineage_hash for f in node.core.fragments) for node in present(world)}
 
 
 def present(world: World) -> list[Node]:
@@ -61,7 +61,7 @@ def test_every_step_of_every_peer_is_averaged_once(spec: CollectiveSpec, peers: 
     world = started(spec, peers=peers, steps=103)
     world.run(600.0)
     assert all(node.core.finished for node in present(world))
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert work(world) == Counter({peer(i): 103 for i in range(peers)})
     assert not any(node.core.missed for node in present(world))
 
@@ -88,7 +88,7 @@ def test_who_alone_misses_a_round_takes_over_the_others_state_and_loses_no_work(
     world.run(300.0)
     assert world.nodes[peer(2)].core.missed == 1
     assert world.nodes[peer(2)].core.progress.adoptions == 1
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert work(world) == Counter({peer(i): 60 for i in range(4)})
     assert world.nodes[peer(2)].work[1][peer(2)] == 60
 
@@ -104,7 +104,7 @@ def test_who_misses_a_round_leads_the_others_past_none_that_they_need() -> None:
     assert all(
         node.core.rounds >= 90 for node in present(world) if node is not world.nodes[peer(2)]
     )
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
 
 
 def test_who_cannot_get_the_others_state_trains_on_after_a_while() -> None:
@@ -127,7 +127,7 @@ def test_steps_that_count_in_a_round_that_was_missed_are_not_handed_in_again() -
     world.run(300.0)
     missed = world.nodes[peer(2)]
     assert (missed.core.missed, missed.counted) == (1, 1)
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert [work[peer(2)] for work in missed.work] == [60, 60, 60]
 
 
@@ -147,7 +147,7 @@ def test_a_peer_that_has_trained_too_little_joins_as_soon_as_it_has_enough() -> 
     world = started(SPECS[0], peers=2, steps=1000)
     world.run(1.5)
     core = world.nodes[peer(0)].core
-    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 10, FIRST_LINE)))
+    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 10, FIRST_HASH)))
     world.run(2.5)
     assert (core.step, core.joined_early) == (2, 0)
     world.run(3.1)
@@ -159,11 +159,11 @@ def test_only_members_call_and_only_to_the_round_that_is_next() -> None:
     world = started(SPECS[0], peers=2, steps=1000)
     world.run(4.5)
     core = world.nodes[peer(0)].core
-    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 500, FIRST_LINE)))
-    world.feed(peer(0), Received(world.now_s, peer(9), RoundBegins(0, 10, FIRST_LINE)))
+    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 500, FIRST_HASH)))
+    world.feed(peer(0), Received(world.now_s, peer(9), RoundBegins(0, 10, FIRST_HASH)))
     world.run(5.5)
     assert core.step == 5
-    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(7, 10, FIRST_LINE)))
+    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(7, 10, FIRST_HASH)))
     assert world.nodes[peer(0)].blamed == [peer(1)]
 
 
@@ -171,7 +171,7 @@ def test_who_was_not_there_at_a_rounds_step_joins_it_later() -> None:
     world = started(SPECS[0], peers=2, steps=100)
     world.run(5.5)
     core = world.nodes[peer(0)].core
-    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 3, FIRST_LINE)))
+    world.feed(peer(0), Received(world.now_s, peer(1), RoundBegins(0, 3, FIRST_HASH)))
     world.run(6.1)
     assert [(begun.version, begun.weight) for begun in world.nodes[peer(0)].begun] == [(3, 6)]
     assert core.step == 6
@@ -185,7 +185,7 @@ def test_a_late_peer_begins_with_the_outer_state_and_is_in_the_next_rounds() -> 
     assert late.core.ready
     assert late.core.step >= 44
     world.run(300.0)
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert 50 <= late.trained <= 57
     counted = work(world)
     assert counted[peer(2)] == late.trained
@@ -208,7 +208,7 @@ def test_means_that_are_late_hold_up_one_peer_later_than_another() -> None:
     world.add(0, founds=True, exchange_s=0.1)
     slow = world.add(1, exchange_s=4.5)
     world.run(200.0)
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert work(world) == Counter({peer(0): 60, peer(1): 60})
     assert slow.core.missed == 0
 
@@ -228,11 +228,11 @@ def test_two_sides_that_averaged_apart_become_one() -> None:
     world.apart = lambda one, other: (one < peer(2)) != (other < peer(2))
     world.tell_contacts()
     world.run(65.0)
-    assert len(lines(world)) == 2
+    assert len(hashes(world)) == 2
     world.apart = lambda one, other: False
     world.tell_contacts()
     world.run(600.0)
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert all(node.core.finished for node in present(world))
     adopted = {number: world.nodes[peer(number)].core.progress.adoptions for number in range(5)}
     assert {number for number, count in adopted.items() if count} == {0, 1}, "the smaller side"
@@ -247,7 +247,7 @@ def test_who_was_alone_for_a_while_follows_the_others() -> None:
     world.apart = lambda one, other: False
     world.tell_contacts()
     world.run(600.0)
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert all(node.core.finished for node in present(world))
 
 
@@ -277,7 +277,7 @@ def test_work_that_missed_the_last_round_is_averaged_with_those_who_have_none_le
     world.missing = lambda who, fragment, version: who == peer(2) and version == 40
     world.run(300.0)
     assert all(node.core.finished for node in present(world))
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert all(work[peer(2)] >= 40 for work in world.nodes[peer(0)].work)
 
 
@@ -298,7 +298,7 @@ def test_everybody_goes_on_from_what_was_kept() -> None:
     for number, fragment in enumerate(kept):
         world.add(number, step=fragment.version, fragments=[fragment])
     world.run(300.0)
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert world.nodes[peer(1)].core.progress.adoptions == 1
     assert all(node.core.finished for node in present(world))
 
@@ -343,14 +343,14 @@ def test_a_single_liar_moves_nobody() -> None:
     world.run(15.0)
     liar = world.nodes[peer(3)].core
     liar.step = 10**6
-    liar.fragments[0].lines = (b"x" * 16, *liar.fragments[0].lines)
+    liar.fragments[0].hashes = (b"x" * 16, *liar.fragments[0].hashes)
     liar.fragments[0].version = 10**6
     world.nodes[peer(3)].not_finite = True
     world.missing = lambda who, fragment, version: version == 20
     world.run(300.0)
     honest = [world.nodes[peer(i)] for i in range(3)]
     assert all(node.core.finished for node in honest)
-    assert all(b"x" * 16 not in node.core.fragments[0].lines for node in honest)
+    assert all(b"x" * 16 not in node.core.fragments[0].hashes for node in honest)
 
 
 def test_who_has_trained_for_long_without_a_round_counts_as_much_as_anybody_may() -> None:
@@ -378,7 +378,7 @@ def test_friends_who_stop_together_end_with_one_model(last_s: float, after_s: fl
         world.stop(number)
     world.run(after_s + 60.0)
     assert all(node.stopped and node.left for node in world.nodes.values())
-    assert len({node.core.fragments[0].line for node in world.nodes.values()}) == 1
+    assert len({node.core.fragments[0].lineage_hash for node in world.nodes.values()}) == 1
     assert not any(node.core.fragments[0].trained for node in world.nodes.values())
 
 
@@ -416,8 +416,8 @@ def test_a_peer_that_returns_after_the_end_leaves_the_final_model_unchanged(spec
     world.run(left_s)
     world.kill(0)
     world.run(200.0)
-    final, before = lines(world), world.nodes[peer(0)].core
-    kept = [Fragment(f.version, f.lines, trained=f.trained) for f in before.fragments]
+    final, before = hashes(world), world.nodes[peer(0)].core
+    kept = [Fragment(f.version, f.hashes, trained=f.trained) for f in before.fragments]
     assert any(fragment.trained for fragment in kept)
     world.apart = lambda one, other: one != other
     returned = world.add(0, step=before.step, fragments=kept)
@@ -426,7 +426,7 @@ def test_a_peer_that_returns_after_the_end_leaves_the_final_model_unchanged(spec
     world.tell_contacts()
     world.run(500.0)
     assert returned.core.finished
-    assert lines(world) == final
+    assert hashes(world) == final
 
 
 def test_a_diverged_run_halts_instead_of_using_up_its_steps():
@@ -450,7 +450,7 @@ def test_a_halted_peer_follows_the_others_to_the_final_model(recovers):
     faulty.not_finite = not recovers
     world.run(1000.0)
     assert all(node.core.finished for node in present(world))
-    assert len(lines(world)) == 1
+    assert len(hashes(world)) == 1
     assert work(world)[peer(0)] == 200
     assert (work(world)[peer(2)] > 100) == recovers
 

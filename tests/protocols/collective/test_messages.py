@@ -20,8 +20,8 @@ from murmura.protocols.collective.messages import (
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 
-LINE = b"l" * 16
-STANDING = PeerStatus(90, (FragmentStatus(60, (LINE, b"k" * 16), 90),))
+HASH = b"l" * 16
+STANDING = PeerStatus(90, (FragmentStatus(60, (HASH, b"k" * 16), 90),))
 
 
 @pytest.mark.parametrize(
@@ -30,8 +30,8 @@ STANDING = PeerStatus(90, (FragmentStatus(60, (LINE, b"k" * 16), 90),))
         StatusWanted(),
         STANDING,
         PeerStatus(0, ()),
-        RoundBegins(3, 90, LINE),
-        Overtaken(3, LINE),
+        RoundBegins(3, 90, HASH),
+        Overtaken(3, HASH),
         Leaving(),
     ],
 )
@@ -44,16 +44,16 @@ def test_messages_survive_the_wire(message: Message) -> None:
     [("fragment", 256), ("fragment", -1), ("line", b"short"), ("version", -1), ("version", 2**64)],
 )
 def test_a_call_out_of_bounds_is_refused(field: str, value: object) -> None:
-    plain = encode_message(RoundBegins(3, 90, LINE))
+    plain = encode_message(RoundBegins(3, 90, HASH))
     plain["body"][field] = value
     with pytest.raises(RemoteProtocolError):
         decode_message_untrusted(plain)
 
 
-@pytest.mark.parametrize("lines", [[], [LINE] * 9, [b"x"]])
-def test_a_status_without_or_with_too_much_history_is_refused(lines: list[bytes]) -> None:
+@pytest.mark.parametrize("hashes", [[], [HASH] * 9, [b"x"]])
+def test_a_status_without_or_with_too_much_history_is_refused(hashes: list[bytes]) -> None:
     plain = encode_message(STANDING)
-    plain["body"]["fragments"][0]["lines"] = lines
+    plain["body"]["fragments"][0]["lines"] = hashes
     with pytest.raises(RemoteProtocolError):
         decode_message_untrusted(plain)
 

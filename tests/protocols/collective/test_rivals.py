@@ -19,7 +19,7 @@ def rivals(*members):
 
 def outcome(rules, mine, found, now_s=0.0):
     verdict = rules.overrule(now_s, judge(OWN, mine, found, counts=True), mine, found)
-    return verdict and (verdict.line.decode()[0], verdict.contest)
+    return verdict and (verdict.lineage_hash.decode()[0], verdict.contest)
 
 
 @pytest.mark.parametrize(("version", "result"), [(50, None), (51, ("f", "further"))])

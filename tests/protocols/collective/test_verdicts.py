@@ -9,8 +9,8 @@ from tests.sim.collective.world import peer
 
 def at(*history: str, version: int = 0) -> FragmentStatus:
     """Return a standing whose lines are named by letters, the newest first."""
-    lines = tuple(name.encode() * 16 for name in history)
-    return FragmentStatus(version or len(history), lines, round=0)
+    hashes = tuple(name.encode() * 16 for name in history)
+    return FragmentStatus(version or len(history), hashes, round=0)
 
 
 OWN = peer(5)
@@ -22,7 +22,7 @@ FORK = at("x", "a")
 def verdict(mine: FragmentStatus, *found: FragmentStatus, counts: bool = True) -> str | None:
     said = {peer(number): status for number, status in enumerate(found)}
     result = judge(OWN, mine, said, counts=counts)
-    return result.line.decode()[0] if result is not None else None
+    return result.lineage_hash.decode()[0] if result is not None else None
 
 
 def test_who_is_behind_follows() -> None:

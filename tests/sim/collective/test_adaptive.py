@@ -32,7 +32,7 @@ def finish(world):
     took_s = world.now_s
     world.run(took_s + 1000)
     assert all(core.finished for core in cores)
-    assert len({(core.fragments[0].line, core.plan) for core in cores}) == 1
+    assert len({(core.fragments[0].lineage_hash, core.plan) for core in cores}) == 1
     assert not any(node.blamed for node in world.nodes.values())
     return took_s
 
@@ -130,7 +130,7 @@ def test_a_lone_peer_resumes_in_the_middle_of_a_round():
     old, step = node.core.fragments[0], node.core.step
     assert old.trained
     world = World(before.spec, steps=STEPS)
-    kept = replace(Fragment(old.version, old.lines), trained=old.trained, plan=old.plan)
+    kept = replace(Fragment(old.version, old.hashes), trained=old.trained, plan=old.plan)
     world.add(0, step=step, fragments=[kept])
     finish(world)
     assert trained(world) == list(range(8 * step, SAMPLES))

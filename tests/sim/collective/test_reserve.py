@@ -36,7 +36,7 @@ def seated(world):
 def restart(world, number):
     node = world.nodes[peer(number)]
     old = node.core.fragments[0]
-    kept = replace(Fragment(old.version, old.lines), plan=old.plan)
+    kept = replace(Fragment(old.version, old.hashes), plan=old.plan)
     return world.add(number, exchange_s=0.2, step=old.version, fragments=[kept], work=node.work)
 
 

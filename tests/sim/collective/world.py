@@ -236,7 +236,7 @@ class World:
             case CancelRound(index, _) if [b for b in node.begun if b.fragment == index][-1].alone:
                 pass
             case CancelRound(index, version):
-                key = index, version, node.core.fragments[index].line
+                key = index, version, node.core.fragments[index].lineage_hash
                 group = self.groups.setdefault(key, Group())
                 if not group.closed:
                     group.members.pop(who, None)
@@ -276,7 +276,7 @@ class World:
         fragment = donor.core.fragments[index]
         has_ours = who in donor.newest.get(index, ())
         return StateFetched(
-            self.now_s, index, other, fragment.version, fragment.lines, has_ours, fragment.plan
+            self.now_s, index, other, fragment.version, fragment.hashes, has_ours, fragment.plan
         )
 
     # --- groups ---
@@ -287,7 +287,7 @@ class World:
             self.nodes[who].means[index] = Counter({who: wanted.weight})
             self.feed(who, MeanArrived(self.now_s, index, version, (who,), (wanted.note,)))
             return
-        key = (index, version, wanted.line)
+        key = (index, version, wanted.lineage_hash)
         group = self.groups.setdefault(key, Group())
         if who in group.cancelled:
             self.feed(who, RoundMissed(self.now_s, index, version))

@@ -88,7 +88,7 @@ def test_the_schedule_has_a_true_cosine(angle):
 
 def test_a_proposal_is_the_gradient_along_this_peers_directions():
     replica, model = born(), born(EARLIER).learner
-    seed, span = seed_of(History().lines[0], member_name(ME)), slice(0, len(model.flat))
+    seed, span = seed_of(History().hashes[0], member_name(ME)), slice(0, len(model.flat))
     slopes = []
     for step in range(5):
         replica.train(step)

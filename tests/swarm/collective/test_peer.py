@@ -17,7 +17,7 @@ from torch import Tensor
 from murmura.node.host.identity import verify_signature
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.collective.messages import RoundBegins, StatusWanted, encode_message
-from murmura.protocols.collective.rounds import FIRST_LINE
+from murmura.protocols.collective.rounds import FIRST_HASH
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
@@ -278,7 +278,7 @@ def test_what_makes_no_sense_is_refused_or_blamed(tmp_path: Path) -> None:
                 await call(STATE_SERVICE, encode(StateCall(part=part, version=None)))
         await call(STATE_SERVICE, encode(StateCall(part="outer/1", version=None)))
         assert not any(node.guard.faults().values())
-        beyond = RoundBegins(200, 10, FIRST_LINE)
+        beyond = RoundBegins(200, 10, FIRST_HASH)
         await call(COLLECTIVE_SERVICE, encode_message(beyond))
         assert sum(node.guard.faults().values()) == 1
         with pytest.raises(CallError):
@@ -291,10 +291,10 @@ def test_what_makes_no_sense_is_refused_or_blamed(tmp_path: Path) -> None:
 def test_an_outer_state_of_a_step_that_the_run_has_not_is_not_adopted(tmp_path: Path) -> None:
     async def script(scene: Scene) -> None:
         liar = await scene.add(0, founds=True)
-        lines = (b"x" * 16, FIRST_LINE)
+        hashes = (b"x" * 16, FIRST_HASH)
         for index, fragment in enumerate(liar.peer.core.fragments):
-            fragment.version, fragment.lines = 1 << 40, lines
-            liar.replica.histories[index] = History(1 << 40, lines)
+            fragment.version, fragment.hashes = 1 << 40, hashes
+            liar.replica.histories[index] = History(1 << 40, hashes)
         late = await scene.add(1)
         await scene.until(lambda: bool(late.guard.faults()) or bool(late.replica.version))
         assert late.guard.faults().get(liar.me)

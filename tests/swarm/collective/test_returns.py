@@ -108,7 +108,7 @@ def test_two_stale_members_adopt_the_model_that_a_third_has_finished(files, kind
 def claim_the_end(replica):
     history = replica.histories[0]
     plan = replace(history.plan, version=STEPS)
-    replica.histories = [replace(history, version=STEPS, lines=(b"x" * 16,), plan=plan)]
+    replica.histories = [replace(history, version=STEPS, hashes=(b"x" * 16,), plan=plan)]
 
 
 def ruin(replica):

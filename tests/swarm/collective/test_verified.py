@@ -73,8 +73,8 @@ def test_whoever_recomputes_has_the_same_bytes(tmp_path: Path) -> None:
     for step in range(3):
         worker.train(step)
         validator.train(step)
-    line, steps = worker.histories[0].lines[0], worker.inner.own.steps
-    replayed = validator.inner.begin_again(line, one)
+    lineage_hash, steps = worker.histories[0].hashes[0], worker.inner.own.steps
+    replayed = validator.inner.begin_again(lineage_hash, one)
     assert replayed is not None
     for _ in range(steps):
         replayed.train()
