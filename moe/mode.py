@@ -1,8 +1,7 @@
-"""A moe run as a mode: hosts experts, trains everything else, and says how it goes.
+"""The `moe` mode: hosts experts, trains the trunk, and reports status.
 
-The trunk (attention, gates, embedding, head) is every trainer's own, kept together by plain averaging of all with all: that is
-mode `gossip`'s peer, with settings of ours. It trains on a thread of its own, for it waits there for experts, its own node's
-among them.
+Each trainer has its own trunk (attention, gates, embedding, head), and a gossip peer averages it
+with all others. The trunk trains on its own thread, because it waits for experts, including local ones.
 """
 
 from __future__ import annotations
@@ -49,7 +48,6 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
 from murmura.swarm.hosting.compute import ComputeThread, torch_threads
-from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
@@ -63,22 +61,24 @@ from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Snapshots as StateService
+from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
+from murmura.swarm.whole_model.setup import initial_state, open_device
 
 log = logging.getLogger(__name__)
 
 _BEGIN_S: Final = 60.0
-"""A node begins to train without some of the experts when they have not come by then."""
+"""The wait for all experts, after which a node trains without the missing ones."""
 _LOOK_S: Final = 0.2
 _MEMORY_SHARE: Final = 0.25
 _MEASURED_S: Final = 0.2
 _CAPACITY_MAX: Final = 1 << 20
-"""Experts, of a node that says it has room for more."""
+"""Caps the number of experts that a node claims to have room for."""
 _COPIES: Final = 6
 """Vectors of an expert's size in memory: parameters, two of the optimizer, gradient, scratch, snapshot."""
 _LIST_BYTES: Final = 4 << 20
-"""Of the files of a checkpoint that the run begins from."""
+"""Limits the list of files of a `[start]` checkpoint."""
 _START_HINT: Final = "keep [model], [optimizer], moe.router and moe.scores of the source run"
 _COMPLETE: Final = (
     "nothing: all batches are trained; it hosts experts for the others, and "
@@ -112,14 +112,8 @@ class MoeMode:
         self._models: Models | None = None
         self._state: StateService | None = None
         self._initial: InitialState | None = None
-        """What a run with `[start]` begins from, as far as it is here."""
-        self._own = OwnModel(
-            context.checkpoints,
-            TRUNK,
-            steps=context.run.training.steps,
-            unix_s=context.unix_s,
-            amended=context.run.amendment is not None,
-        )
+        """The checkpoint of a run with `[start]`."""
+        self._own = OwnModel.of(context, TRUNK)
         self._device = "cpu"
         self._resources: Resources | None = None
         self._final_trainers = 0
@@ -159,7 +153,7 @@ class MoeMode:
         }
         return self._initial.beside(wire) if self._initial is not None else wire
 
-    # --- taking part ---
+    # --- running ---
 
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -167,7 +161,7 @@ class MoeMode:
         founds = await self._context.founding()
         await self._store_inventory(None)
         self._resources = resources
-        self._device = await resources.compute.run_own(_open_device, resources.compute.device)
+        self._device = await resources.compute.run_own(open_device, resources.compute.device)
         if self._capacity and not self._spec.experts_per_node:
             measured = await resources.compute.run_own(
                 rows_per_s, self._run, _MEASURED_S, self._device
@@ -175,7 +169,8 @@ class MoeMode:
             if self._context.is_relayed(self._context.me):
                 measured /= RELAYED_FACTOR
             self._capacity = min(self._capacity, experts_in_a_second(self._run, measured))
-        self._initial = self._new_initial(resources)
+        parts = 1 + sum(map(len, self._grids))
+        self._initial = initial_state(self._context, resources, lambda: self._capacities, parts)
         peer = self._peer = self._new_peer(resources)
         peer.dispatch.is_relayed = self._context.is_relayed
         placing = self._placing = self._new_placing(resources, peer)
@@ -194,22 +189,14 @@ class MoeMode:
                 self._context.lifecycle.has_state(self.name, "hosting experts")
                 nursery.start_soon(self._look_until_begun)
                 if self._context.options.train:
-                    await self._train(resources, peer, founds=founds)
+                    try:
+                        await self._train(resources, peer, founds=founds)
+                    except Exception as error:
+                        if not await self._stop_if_out_of_memory(error, "loading the model"):
+                            raise
                 await trio.sleep_forever()
             finally:
                 self._gossip = None
-
-    def _new_initial(self, resources: Resources) -> InitialState | None:
-        start, context = self._run.start, self._context
-        if start is None:
-            return None
-        initial = InitialState(
-            start, context.folder, resources.caller, resources.codec,
-            parts=1 + sum(map(len, self._grids)),
-        )  # fmt: skip
-        initial.members = lambda: tuple(self._capacities)
-        initial.syncing = lambda reason: context.lifecycle.needs_state(self.name, reason)
-        return initial
 
     async def _initial_expert(self, uid: ExpertUID) -> Mapping[str, Tensor] | None:
         if self._initial is None or self._placing is None:
@@ -315,6 +302,7 @@ class MoeMode:
                     own_part=lambda: self.parts()[0],
                     look=self._presence.look_now,
                     left=self._trunk_left.set,
+                    failed=self._stop_if_out_of_memory,
                 ),
             )
             self._begun = True
@@ -324,6 +312,14 @@ class MoeMode:
                     self._tell_nodes()
             except* BridgeClosedError:
                 log.debug("batch abandoned: training is shutting down")
+
+    async def _stop_if_out_of_memory(self, error: Exception, activity: str = "training") -> bool:
+        """Hand over the experts and show why, because a restart would fail again."""
+        if problem := memory_problem(error, activity):
+            self._data_problem = problem
+            self._trunk_left.set()
+            await self.drain(LEAVE_S)
+        return bool(problem)
 
     async def _open_task(self, peer: ExpertPeer) -> MoeTask:
         """Without the data, wait for the end of the run, to fetch its model."""
@@ -345,7 +341,7 @@ class MoeMode:
         return MoeTask(self._run, text, peer.network, failed=self._step_failed)
 
     async def _begin_from_start(self, learner: Learner, trunk: ComputeThread) -> bool:
-        """Load the trunk of the checkpoint that the run begins from, if it does. Raises StartMisfitError."""
+        """Load the trunk of the `[start]` checkpoint, if there is one. Raises StartMisfitError."""
         if self._initial is None or self._run.start is None:
             return False
         _, own = await trunk.run_own(learner.snapshot)
@@ -366,7 +362,7 @@ class MoeMode:
         return self._gossip.core.status.averages if self._gossip is not None else 0
 
     def _new_learner(self, task: MoeTask, before: Learner | None) -> Learner:
-        """Build the learner; one that was started again goes on from its own trunk. On the trunk's thread."""
+        """Build the learner, with the previous one's trunk after a restart. On the trunk's thread."""
         batches = task.batches(0, salt=bytes(self._context.me))
         learner = Learner(self._run, task, batches, seed=self._run.seed, device=self._device)
         if before is not None:
@@ -385,7 +381,7 @@ class MoeMode:
             self._presence.look_now()
             await trio.sleep(1.0)
 
-    # --- who takes part ---
+    # --- members ---
 
     def _records(self, records: Sequence[DirectoryRecord]) -> None:
         self._capacities = {
@@ -401,7 +397,7 @@ class MoeMode:
         if self._gossip is not None:
             self._gossip.contacts_found(tuple(self._capacities))
 
-    # --- what others ask ---
+    # --- services ---
 
     async def _answer_state(self, incoming: Incoming) -> Answer:
         assert self._state is not None
@@ -414,7 +410,7 @@ class MoeMode:
 
     def _gossip_limits(self, peer: PeerID) -> Limits:
         if self._gossip is None:
-            # Told "busy": a trainer that began before us is not to blame for what it pushes.
+            # The answer is "busy": a trainer that started earlier is not at fault for pushing.
             return dataclasses.replace(self.limits, tensors_max=1)
         return self._gossip.limits
 
@@ -430,7 +426,7 @@ class MoeMode:
     # --- leaving ---
 
     async def drain(self, deadline_s: float) -> None:
-        """Train no more, hand the experts over, and withdraw."""
+        """Stop training, hand over the experts, and withdraw."""
         trainers = max(self._final_trainers, self._trainers())
         with trio.move_on_after(max(1.0, deadline_s - 2.0)):
             if self._gossip is not None:
@@ -456,7 +452,7 @@ class MoeMode:
         neighbours = self._gossip.core.neighbourhood.current.values()
         return 1 + sum(bool(n.models or n.sent or n.finished) for n in neighbours)
 
-    # --- how it goes ---
+    # --- status ---
 
     def _step_failed(self, error: TooFewExpertsError) -> None:
         """Called on the trunk's thread."""
@@ -521,7 +517,7 @@ class MoeMode:
 
     @property
     def _returning_s(self) -> float:
-        """How long this node still leaves experts that nobody has to their hosts; 0: no longer."""
+        """The time left in which this node waits for missing experts' hosts, instead of adopting them."""
         if self._placing is None:
             return 0.0
         return max(0.0, self._placing.core.returning_until_s - trio.current_time())
@@ -595,13 +591,6 @@ def _capacity(model: ByteTransformerSpec, spec: MoeSpec) -> int:
     """Return how many experts a quarter of this machine's memory has room for."""
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return max(1, int(_MEMORY_SHARE * memory_bytes / (_expert_bytes(model, spec) * _COPIES)))
-
-
-def _open_device(wanted: str) -> str:
-    """On the compute thread. Raises DeviceError."""
-    device = find_device(wanted)
-    log.info("computing on %s", describe_device(device))
-    return device
 
 
 def _expert_bytes(model: ByteTransformerSpec, spec: MoeSpec) -> int:

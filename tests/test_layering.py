@@ -16,7 +16,7 @@ import pytest
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parent.parent
-ROOMS = ("protocols", "swarm", "moe", "node", "murmura")
+PACKAGES = ("protocols", "swarm", "moe", "node", "murmura")
 
 MAY_IMPORT = {
     "protocols": {"protocols"},
@@ -31,7 +31,7 @@ MODES = {
     for mode in ("pipeline", "gossip", "collective", "moe")
 }
 MODES["moe"] += ("moe/",)
-"""The rooms of one mode each. Everything else is shared."""
+"""The directories of one mode each. Everything else is shared."""
 
 STANDS_ON = {
     "moe": {"gossip": "what is not an expert is kept together by gossip between the trainers"}
@@ -96,16 +96,16 @@ def _parsed(path: Path) -> ast.Module:
     return ast.parse(path.read_text("utf-8"))
 
 
-def _modules(*rooms: str) -> list[Path]:
+def _modules(*packages: str) -> list[Path]:
     """Return the source files; `rglob` does not follow the links in `murmura/`."""
-    return [path for room in rooms for path in sorted((ROOT / room).rglob("*.py"))]
+    return [path for package in packages for path in sorted((ROOT / package).rglob("*.py"))]
 
 
 def test_no_module_imports_an_earlier_name() -> None:
     """A user's own `moe.py` would be imported in its place."""
-    for path in _modules(*ROOMS, "benchmarks", "examples"):
+    for path in _modules(*PACKAGES, "benchmarks", "examples"):
         for module, _ in _imported_names(path):
-            assert module.partition(".")[0] not in set(ROOMS) - {"murmura"}, f"{path}: {module}"
+            assert module.partition(".")[0] not in set(PACKAGES) - {"murmura"}, f"{path}: {module}"
 
 
 def test_every_imported_library_is_declared_with_version_bounds() -> None:
@@ -115,30 +115,30 @@ def test_every_imported_library_is_declared_with_version_bounds() -> None:
     for requirement in map(Requirement, chain(project["dependencies"], *extras)):
         assert {">=", "=="} & {bound.operator for bound in requirement.specifier}, requirement
         declared.add(requirement.name.replace("-", "_"))
-    imported = {name.partition(".")[0] for path in _modules(*ROOMS) for name in _imports(path)}
-    libraries = imported - sys.stdlib_module_names - set(ROOMS)
+    imported = {name.partition(".")[0] for path in _modules(*PACKAGES) for name in _imports(path)}
+    libraries = imported - sys.stdlib_module_names - set(PACKAGES)
     distributions = {"google": "protobuf", "sklearn": "scikit_learn", "yaml": "pyyaml"}
     assert {distributions.get(name, name) for name in libraries} <= declared
 
 
-@pytest.mark.parametrize("room", ROOMS)
-def test_no_arrow_points_back(room: str) -> None:
-    for path in _modules(room):
+@pytest.mark.parametrize("package", PACKAGES)
+def test_no_arrow_points_back(package: str) -> None:
+    for path in _modules(package):
         for name in _imports(path):
             top = name.partition(".")[0]
-            if top in ROOMS or top in ("tests", "benchmarks"):
-                assert top in MAY_IMPORT[room], f"{path.relative_to(ROOT)} imports {name}"
+            if top in PACKAGES or top in ("tests", "benchmarks"):
+                assert top in MAY_IMPORT[package], f"{path.relative_to(ROOT)} imports {name}"
 
 
-def test_shared_rooms_know_no_mode_and_no_mode_another() -> None:
+def test_shared_packages_know_no_mode_and_no_mode_another() -> None:
     for path in _modules("protocols", "swarm", "moe", "node"):
         where = path.relative_to(ROOT).as_posix()
         if where in KNOWS_MODES:
             continue
         for name in _imports(path):
-            for mode, rooms in MODES.items():
+            for mode, packages in MODES.items():
                 target = name.replace(".", "/") + "/"
-                if not target.startswith(rooms) or where.startswith(rooms):
+                if not target.startswith(packages) or where.startswith(packages):
                     continue
                 ours = next((m for m, own in MODES.items() if where.startswith(own)), "")
                 assert mode in STANDS_ON.get(ours, {}), (
@@ -154,10 +154,10 @@ def test_no_two_folders_import_each_other() -> None:
         .as_posix()
         .replace("/", ".")
         .removesuffix(".__init__"): path.parent
-        for path in _modules(*ROOMS)
+        for path in _modules(*PACKAGES)
     }
     stands_on: dict[Path, dict[Path, str]] = {}
-    for path in _modules(*ROOMS):
+    for path in _modules(*PACKAGES):
         for name in _imports(path, folders):
             if folders.get(name, path.parent) != path.parent:
                 stands_on.setdefault(path.parent, {})[folders[name]] = (
@@ -172,7 +172,7 @@ def test_no_two_folders_import_each_other() -> None:
 
 
 def test_each_process_imports_only_its_own_library() -> None:
-    for path in _modules(*ROOMS):
+    for path in _modules(*PACKAGES):
         where = path.relative_to(ROOT).as_posix()
         for name in _imports(path):
             folder, reason = ONLY_IN.get(name.partition(".")[0], ("", ""))
@@ -180,14 +180,14 @@ def test_each_process_imports_only_its_own_library() -> None:
 
 
 def test_nothing_that_can_run_foreign_code_is_imported() -> None:
-    for path in _modules(*ROOMS, "benchmarks"):
+    for path in _modules(*PACKAGES, "benchmarks"):
         for name in _imports(path):
             top = name.partition(".")[0]
             assert top not in NEVER, f"{path.relative_to(ROOT)} imports {name}: {NEVER[top]}"
 
 
 def test_no_module_calls_torch_load_or_eval() -> None:
-    for path in _modules(*ROOMS, "benchmarks"):
+    for path in _modules(*PACKAGES, "benchmarks"):
         for node in ast.walk(_parsed(path)):
             if not isinstance(node, ast.Call):
                 continue
@@ -211,3 +211,19 @@ def test_protocols_load_without_event_loop_tensors_or_sockets() -> None:
         [sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT
     ).stdout
     assert shown.split() == [], f"protocols/ pulls in {shown}"
+
+
+def test_few_modules_know_the_older_data_kinds() -> None:
+    """New code takes a `RunText`, so that the older kinds stay in one package."""
+    importers = {
+        path.relative_to(ROOT).as_posix()
+        for path in _modules("swarm", "moe")
+        if "legacy" not in path.parts and any(".legacy" in name for name in _imports(path))
+    }
+    assert importers == {
+        "swarm/data/corpus/opening.py",
+        "swarm/data/corpus/source.py",
+        "swarm/huggingface/tokens.py",
+        "swarm/learner/preview.py",
+        "swarm/pipeline/data.py",
+    }

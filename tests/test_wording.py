@@ -87,13 +87,11 @@ def messages() -> Texts:
                     yield f"{path.relative_to(ROOT)}:{node.lineno}", str(node.value)
 
 
-def main_path() -> Texts:
-    """Yield the docstrings and comments on the path of a collective round and of a microbatch."""
-    for package in ("protocols", "swarm"):
-        for name in ("averaging", "collective", "learner", "pipeline"):
-            for path in (ROOT / package / name).glob("*.py"):
-                found = re.findall(r'(?s)""".*?"""|# [^\n]*', path.read_text("utf-8"))
-                yield from ((str(path.relative_to(ROOT)), re.sub(ARGUMENT, "", t)) for t in found)
+def docstrings_and_comments() -> Texts:
+    for package in ("node", "swarm", "moe", "protocols"):
+        for path in (ROOT / package).rglob("*.py"):
+            found = re.findall(r'(?s)""".*?"""|# [^\n]*', path.read_text("utf-8"))
+            yield from ((str(path.relative_to(ROOT)), re.sub(ARGUMENT, "", t)) for t in found)
 
 
 def command_help() -> Texts:
@@ -116,7 +114,7 @@ def python_api() -> Texts:
 
 
 @pytest.mark.parametrize(
-    "texts", [pages, messages, main_path, command_help, run_file_keys, python_api]
+    "texts", [pages, messages, docstrings_and_comments, command_help, run_file_keys, python_api]
 )
 def test_user_facing_text_has_no_private_terms(texts: Callable[[], Texts]) -> None:
     found = list(texts())

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_typ
 
 from sphinx.pycode import ModuleAnalyzer
 
+from murmura.protocols.collective.exclusions import EXCLUSIONS, FEATURES
 from murmura.protocols.run.spec import _Common
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.schema import Range, Size, default_of
@@ -28,6 +29,30 @@ def page() -> Iterator[str]:
     seen: set[type] = set()
     for path, shape in {"": _Common, **TABLES}.items():
         yield from table(path, shape, seen)
+    yield from exclusions()
+
+
+def exclusions() -> Iterator[str]:
+    """Yield the matrix of a collective run's features, with a number for each reason."""
+    reasons = list(dict.fromkeys(EXCLUSIONS.values()))
+    columns = ("recipe", "verified", "one_byte")
+    same = [{"one_byte", "method"}, *({name} for name in columns)]
+
+    def cell(one: str, other: str) -> str:
+        reason = EXCLUSIONS.get((one, other)) or EXCLUSIONS.get((other, one))
+        return (
+            f"no ({reasons.index(reason) + 1})" if reason else "" if {one, other} in same else "yes"
+        )
+
+    assert all(set(pair) & set(columns) for pair in EXCLUSIONS)
+    rows = [["", *(FEATURES[name] for name in columns)], ["---"] * (1 + len(columns))]
+    rows += [[label, *(cell(name, other) for other in columns)] for name, label in FEATURES.items()]
+    yield "## Features that exclude each other"
+    yield "In a `collective` run, these features can be combined, except as follows."
+    yield "\n".join(f"| {' | '.join(row)} |" for row in rows)
+    yield "\n".join(
+        f"{number}. {text[0].upper()}{text[1:]}." for number, text in enumerate(reasons, 1)
+    )
 
 
 def table(path: str, shape: type, seen: set[type]) -> Iterator[str]:

@@ -20,18 +20,18 @@ FEATURES: Final = {
     "script": "a script",
     "unordered": "images or an older data kind",
 }
-_WHOLE_MODEL: Final = "its rounds have a fixed length and need the whole, current model"
+_WHOLE_MODEL: Final = "rounds of one_byte have a fixed length and need the whole, current model"
 _ONE_BASE: Final = "members recompute all steps of a round from one outer state"
 _EXACT: Final = "members compare uncompressed outer gradients"
 EXCLUSIONS: Final = {
-    ("fragments", "recipe"): "it plans one round at a time, for the whole model",
-    ("overlap", "recipe"): "it chooses the overlap itself",
+    ("fragments", "recipe"): "a recipe plans one round at a time, for the whole model",
+    ("overlap", "recipe"): "a recipe chooses the overlap itself",
     ("recipe", "own"): "members cannot share the work on their own data",
-    ("recipe", "unordered"): "it needs the data kind that `murmura new` writes",
+    ("recipe", "unordered"): "a recipe needs the data kind that `murmura new` writes",
     ("recipe", "one_byte"): _WHOLE_MODEL,
     ("fragments", "one_byte"): _WHOLE_MODEL,
     ("overlap", "one_byte"): _WHOLE_MODEL,
-    ("one_byte", "script"): "one_byte replaces the backward pass, which a script runs itself",
+    ("one_byte", "script"): "the method replaces the backward pass, which a script runs itself",
     ("verified", "own"): "other members cannot recompute an update without the data",
     ("verified", "script"): "other members cannot recompute what a script does",
     ("recipe", "verified"): "verified peers take a fixed number of steps on batches of their own",
@@ -40,7 +40,7 @@ EXCLUSIONS: Final = {
     ("one_byte", "verified"): _EXACT,
     ("method", "verified"): _EXACT,
     ("codec", "verified"): _EXACT,
-    ("mean", "verified"): 'aggregate = "clip" bounds a false update until it is detected',
+    ("mean", "verified"): 'only `aggregate = "clip"` bounds a false update until it is detected',
 }
 """The reason for each pair. An error names the key of the first feature."""
 

@@ -1,4 +1,4 @@
-"""A gossip run as a mode: finds the data, a partition and the neighbours, and says how it goes."""
+"""The `gossip` mode: sets up the data, partition and neighbours, and reports progress."""
 
 from __future__ import annotations
 
@@ -39,8 +39,6 @@ _COMPLETE: Final = (
 
 
 class GossipMode(WholeModelMode[Models, GossipPeer]):
-    """One gossip run on this node."""
-
     name = MODE
 
     def __init__(self, context: RunContext) -> None:
@@ -48,13 +46,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         self._spec = context.run.settings(GossipSpec)
         self._averaging: Averaging | None = None
         self._rollbacks = 0
-        self._own = OwnModel(
-            context.checkpoints,
-            MODEL,
-            steps=context.run.training.steps,
-            unix_s=context.unix_s,
-            amended=context.run.amendment is not None,
-        )
+        self._own = OwnModel.of(context, MODEL)
 
     @property
     def _seed(self) -> int:

@@ -1,1 +1,1 @@
-"""A peer with a complete model of its own: what modes `gossip` and `collective` have in common."""
+"""What `gossip` and `collective` share: modes in which every peer has a whole model."""

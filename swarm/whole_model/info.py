@@ -1,4 +1,4 @@
-"""What is known without torch of every mode whose peers have a whole model."""
+"""Checks for the modes with a whole model on every peer. Does not import torch."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from murmura.swarm.mode_info import NodeOptions
 
 
 def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
-    """Refuse what means nothing where every peer has a whole model."""
+    """Refuse the options that only apply to stages or experts."""
     if node_options.stage is not None:
         raise ValueError(f"the run {run.name} has no stages: every peer has a whole model")
     if not node_options.train:

@@ -1,7 +1,6 @@
-"""A mode whose peers have a whole model each: `gossip` and `collective` are two ways for them to stay together.
+"""The base of the modes `gossip` and `collective`, in which every peer has a whole model.
 
-Here is what both do: read the data, claim a share of it, build the model, go on from a checkpoint or from the one that the run
-names, find members, train until the run is over, and leave. A mode adds what its peer says and does, and what it has of a model.
+It reads the data, claims a partition, builds or resumes the model, finds members and leaves.
 """
 
 from __future__ import annotations
@@ -29,7 +28,6 @@ from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
-from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.answering import score_answers
@@ -53,24 +51,24 @@ from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.initial import InitialState, StartMisfitError
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.whole_model.out_of_memory import memory_problem
+from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
 from murmura.swarm.whole_model.own_data import adopt_own_data
 from murmura.swarm.whole_model.peer import RunBatch
+from murmura.swarm.whole_model.setup import initial_state, open_device
 
 log = logging.getLogger(__name__)
 
 _FIRST_LOOK_S: Final = 3.0
-"""Claims of others are waited for so long before a partition is claimed."""
+"""The wait for other members' claims before a partition is claimed."""
 _LOOK_S: Final = 1.0
 _REGROUP_S: Final = 90.0
-_LEAVE_S: Final = 15.0
 _HEADER_BYTES: Final = 64 * 1024
 _LIST_BYTES: Final = 4 << 20
-"""Of a checkpoint's tensors: some 100 bytes for each, and three for a parameter."""
+"""Limits a list of a checkpoint's tensors: about 100 bytes each, and three per parameter."""
 
 
 class HasLearner(Protocol):
-    """A peer's model, as its mode keeps it."""
+    """A local model with the state that its mode adds."""
 
     training_seconds: float
 
@@ -79,7 +77,7 @@ class HasLearner(Protocol):
 
 
 class Peer(Protocol):
-    """A peer on the wire: `swarm.whole_model.peer`."""
+    """What the mode needs of its `WholeModelPeer`."""
 
     divergence: Divergence
 
@@ -102,11 +100,11 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     name: str
     batch_max = 1
     TENSORS_MAX: ClassVar[int] = 1
-    """Of an answer."""
+    """The most tensors in a response."""
     FORGET_S: ClassVar[float] = 0.0
-    """Whom the directory has not named for so long is no member any more."""
+    """A member is forgotten when the DHT has not listed it for this long."""
     _run_batch: RunBatch | None = None
-    """How one batch is done, where not on the compute thread."""
+    """Runs a training step, if the compute thread does not."""
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
@@ -116,9 +114,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         )
         self._peer: PeerT | None = None
         self._model: ModelT | None = None
-        """Kept when the peer behind it is started again: the model goes on."""
+        """It outlasts a restart of the peer."""
         self._kept = False
-        """The model is more than the initial one."""
+        """Whether the model has state beyond the initial one."""
         self._phase = context.run.amendment.number if context.run.amendment else 0
         self._stored_phase = 0
         """The amendment numbers of the run, and of the local model that was loaded."""
@@ -126,7 +124,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._claims: dict[PeerID, int] = {}
         """Partitions of the data that members train on."""
         self._named_s: dict[PeerID, float] = {}
-        """When the directory named them last."""
+        """When the DHT last listed each member."""
         self._looked = trio.Event()
         self._left = trio.Event()
         self._problem = ""
@@ -138,14 +136,14 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._evaluation: Evaluation | None = None
         self._sample: dict[str, Any] | None = None
         self._taught_sample: dict[str, Any] | None = None
-        """What the model wrote last, and at which step."""
+        """The latest generated samples, with their step."""
         self._task: Task | None = None
         self._learner: Learner | None = None
         """The model that this node has built, and trains on its own batches."""
         self._loaded_step = 0
         self._score = FinalScore(context.run, context.folder, self._final_model)
         self._initial: InitialState | None = None
-        """What a run with `[start]` begins from, as far as it is here."""
+        """The checkpoint of a run with `[start]`."""
 
     # --- what a mode adds ---
 
@@ -163,7 +161,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     @property
     def _step(self) -> int | None:
-        """Steps behind the model; None before there is one."""
+        """The model's step; None before it is loaded."""
         raise NotImplementedError
 
     def _waiting_for(self) -> str | None:
@@ -176,9 +174,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     def _build_learner(
         self, task: Task, batches: Batches, wanted: str, spare_bytes: int | None
     ) -> Learner:
-        """Build the model on the device that the volunteer wants; on the compute thread. Raises DeviceError."""
-        device = find_device(wanted)
-        log.info("computing on %s", describe_device(device))
+        """On the compute thread. Raises DeviceError."""
+        device = open_device(wanted)
         return Learner(
             self._run,
             task,
@@ -199,11 +196,11 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._model, self._learner = await self._open_model(learner, resources), learner
         return learner
 
-    # --- taking part ---
+    # --- running ---
 
     @property
     def limits(self) -> Limits:
-        """Answers are what peers say of themselves, manifests and chunks; and, with `[start]`, lists of a checkpoint's tensors."""
+        """Responses are statuses, manifests, chunks and, with `[start]`, lists of tensors."""
         return Limits(
             header_bytes_max=_HEADER_BYTES if self._run.start is None else _LIST_BYTES,
             body_bytes_max=MANIFEST_BYTES_MAX,
@@ -263,7 +260,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 await trio.sleep(_LOOK_S)
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
-        """Read the data, claim a partition of it, and open the model. False when that cannot be."""
+        """Read the data, claim a partition of it, and open the model. False on failure."""
         if self._model is not None:
             return True
         self._context.lifecycle.needs_state(self.name, "reading the data")
@@ -321,9 +318,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         problem = memory_problem(error, activity)
         if problem is None:
             return False
-        log.error("not training: %s (%r)", problem, error)
         self._problem = problem
-        await self.drain(_LEAVE_S)
+        await self.drain(LEAVE_S)
         return True
 
     def _evaluate_initial(self, learner: Learner) -> Evaluation:
@@ -348,28 +344,21 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         *,
         wanted: bool,
     ) -> None:
-        """Have the checkpoint here that the run file names, for others as well. Raises StartMisfitError.
+        """Serve the `[start]` checkpoint, and load it if `wanted`. Raises StartMisfitError.
 
-        Args:
-          state: returns the model's own state, of the same shape; on the compute thread, as `load`.
-          load: is given the tensors and their step.
-          wanted: we go on from it ourselves.
+        `state` returns the model's own tensors, and `load` takes new ones with their step. Both run
+        on the compute thread.
         """
-        start, context = self._run.start, self._context
-        if start is None:
+        self._initial = initial_state(self._context, resources, lambda: self._claims, parts=1)
+        if self._initial is None or not wanted:
             return
-        self._initial = InitialState(
-            start, context.folder, resources.caller, resources.codec, parts=1
-        )
-        if not wanted:
-            return
-        self._initial.members = lambda: tuple(self._claims)
-        self._initial.syncing = lambda reason: context.lifecycle.needs_state(self.name, reason)
         _, own = await resources.compute.run_own(state)
         tensors = await self._initial.tensors(expected_specs(own))
-        await resources.compute.run_own(load, SpooledTensors({**own, **tensors}), start.step)
+        await resources.compute.run_own(
+            load, SpooledTensors({**own, **tensors}), self._run.first_step
+        )
 
-    # --- who takes part, and on which part of the data ---
+    # --- members and partitions ---
 
     def _records(self, records: Sequence[DirectoryRecord]) -> None:
         now_s = trio.current_time()
@@ -399,7 +388,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._left.set()
 
     async def drain(self, deadline_s: float) -> None:
-        """Tell the members, let what is on its way end, and withdraw."""
+        """Notify the members, finish what is in flight, and withdraw."""
         if self._peer is not None:
             self._peer.drain()
             with trio.move_on_after(max(1.0, deadline_s - 2.0)):
@@ -408,7 +397,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         with trio.move_on_after(2.0):
             await self._presence.withdraw()
 
-    # --- how it goes ---
+    # --- status ---
 
     def _evaluated(self, evaluation: Evaluation) -> None:
         self._evaluation = evaluation
@@ -496,5 +485,5 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
 
 def announce_alone(presence: Presence) -> None:
-    """Take part with data that is nobody else's business: a script's."""
+    """Announce a peer whose data is not partitioned, such as a script's."""
     presence.announce(bytes(msgpack.packb({"partition": 0})))

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import errno
+import logging
 from typing import Final
 
 import torch
 
+log = logging.getLogger(__name__)
+
+LEAVE_S: Final = 15.0
+"""The time in which a node leaves its run after running out of memory."""
 _SMALLER_RUN: Final = (
     "A new run needs less with LoRA, model.base_bits = 4, optimizer.state_bits = 8,"
     " a shorter context or pipeline stages"
@@ -14,7 +19,7 @@ _SMALLER_RUN: Final = (
 
 
 def memory_problem(error: Exception, activity: str) -> str | None:
-    """Return the text for the status, or None if the error is not a lack of memory."""
+    """Log a lack of memory and return its text for the status. None for any other error."""
     if isinstance(error, torch.OutOfMemoryError):
         where, advice = (
             "GPU",
@@ -28,4 +33,6 @@ def memory_problem(error: Exception, activity: str) -> str | None:
         where, advice = "machine", "Free some memory and restart"
     else:
         return None
-    return f"the {where} ran out of memory while {activity}. {advice}. {_SMALLER_RUN}"
+    problem = f"the {where} ran out of memory while {activity}. {advice}. {_SMALLER_RUN}"
+    log.error("not training: %s (%r)", problem, error)
+    return problem

@@ -1,5 +1,4 @@
-"""A peer's own model on disk, which no other node has: what mode `gossip` trains, the trunk of mode `moe`, and in mode `collective`
-what was learned since the last average."""
+"""Checkpoints of a model that only one peer has: a gossip model, a trunk, or a local model."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ from torch import Tensor
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.learner.model import LocalModel
-from murmura.swarm.mode import CheckpointStore
+from murmura.swarm.mode import CheckpointStore, RunContext
 from murmura.swarm.state.part import Part, PartFacts
 from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.whole_model.own_note import OwnNote, own_note
@@ -24,11 +23,10 @@ _FUTURE: Final = "its version is beyond the end of the run"
 
 
 class OwnModel:
-    """Of one node, for all of its lives.
+    """Saves and resumes one checkpoint part across restarts.
 
     Args:
-      part: its name.
-      steps: batches that a peer trains in all.
+      steps: the run's length.
       amended: the run may have been shortened to less than a checkpoint has trained.
       extra: further state that is stored with the model, and loaded in place.
     """
@@ -52,26 +50,30 @@ class OwnModel:
         self._epoch = 0
         self._ended = False
         self.loaded = OwnNote()
-        """What was said of the model that was loaded."""
+        """The note of the checkpoint that was loaded."""
+
+    @classmethod
+    def of(cls, context: RunContext, part: str) -> OwnModel:
+        """Create one for a mode in which each peer counts its own steps."""
+        steps, amended = context.run.training.steps, context.run.amendment is not None
+        return cls(context.checkpoints, part, steps=steps, unix_s=context.unix_s, amended=amended)
 
     @property
     def averages(self) -> int:
-        """With how many behind it the model that was loaded was written."""
+        """The number of averages in the loaded model."""
         return self.loaded.averages
 
     def new_epoch(self) -> int:
-        """Begin a life; larger than in any earlier one, also when the clock was set back meanwhile."""
+        """Return an epoch above all earlier ones, even if the clock was set back."""
         self._epoch = max(int(self._unix_s() * 1000), self._epoch + 1)
         return self._epoch
 
     async def resume(
         self, learner: LocalModel, compute: ComputeThread, *, base: bytes = b"", since: int = 0
     ) -> bool:
-        """Load the newest checkpoint that can be used; return whether there is one.
+        """Load the newest usable checkpoint, and return whether there was one.
 
-        Args:
-          base: the name of the state that it must have begun with.
-          since: the fewest batches that it must have trained.
+        It must have started from the shared state `base`, and have trained at least `since` steps.
         """
         written = [c for c in await self._checkpoints.scan() if c.manifest.part == self._part]
         written = [c for c in written if c.manifest.version >= since]
@@ -131,7 +133,7 @@ class OwnModel:
             spool.copy_into(tensor, tensors[name])
 
     async def offer(self, learner: LocalModel, averages: int, compute: ComputeThread) -> None:
-        """Say that a batch is trained."""
+        """Offer a checkpoint after a step."""
         last = learner.trained >= self._steps
         if self._ended:  # the final model was rolled back or replaced, and has the same version
             self.new_epoch()

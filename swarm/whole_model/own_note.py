@@ -1,4 +1,4 @@
-"""What a checkpoint of a peer's own model says of it besides. Without torch."""
+"""The metadata in a checkpoint of a peer's own model. Does not import torch."""
 
 from __future__ import annotations
 
@@ -15,16 +15,14 @@ _NUMBER_MAX: Final = (1 << 31) - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnNote:
-    """Of one checkpoint."""
-
     averages: int = 0
-    """With how many behind it the model was written."""
+    """The number of averages in the model."""
     base: bytes = b""
-    """Name of the state that it began with, where others have that, too."""
+    """Identifies the shared state that it started from, if there is one."""
     alone: bool = False
-    """Nobody had a better model."""
+    """The peer trained alone, so this is the run's best model."""
     settled: bool = False
-    """What it has learned since then is in nobody else's model."""
+    """Its steps since `base` are in no other peer's model."""
     phase: int = 0
     """The number of the amendment under which it was written."""
 
@@ -38,7 +36,7 @@ class OwnNote:
 
 
 def own_note(raw: bytes) -> OwnNote:
-    """Read a note. What it does not say is as in a note that says nothing."""
+    """Read a note. Missing or malformed fields get their defaults."""
     try:
         note = unpack_untrusted(raw)
     except RemoteProtocolError:

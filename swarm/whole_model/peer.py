@@ -1,4 +1,4 @@
-"""One peer with a whole model on the wire: feeds its core, and does what all such cores want. Nothing here decides."""
+"""The shell that gossip and collective peers share: it feeds a core and executes common effects."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ CommonEffect: TypeAlias = Send | Blame | LookForContacts | Left
 
 @dataclass(slots=True, kw_only=True)
 class Hooks:
-    """What the mode around a peer wants to hear of. Called on the event loop; must not wait, where it says nothing else."""
+    """Callbacks to the mode. Unless stated otherwise, they run on the event loop and do not wait."""
 
     evaluated: Callable[[Evaluation], None]
     look: Callable[[], None]
-    """Other members are wanted: ask the directory soon."""
+    """Requests an early DHT lookup of the members."""
     left: Callable[[], None]
     retain: Callable[[Validation, Tensor], None] = lambda validation, parameters: None
     """Called on the compute thread with the parameters (n,) just evaluated, before they change."""
@@ -52,14 +52,10 @@ class Hooks:
 
 
 class WholeModelPeer(Generic[EventT, EffectT]):
-    """The shell of a core.
-
-    Args:
-      run_batch: does one batch; None does it on the compute thread.
-    """
+    """The shell of a core. `run_batch` runs a training step; by default on the compute thread."""
 
     SERVICE: ClassVar[str]
-    """Takes the mode's messages."""
+    """The service that carries the mode's messages."""
     encode: Callable[[Any], Any]
     decode_untrusted: Callable[[Any], Any]
     core: Core[EventT, EffectT]
@@ -87,17 +83,17 @@ class WholeModelPeer(Generic[EventT, EffectT]):
     # --- what a mode adds ---
 
     def _perform(self, effect: EffectT) -> None:
-        """Do one thing; what all cores want by `_perform_common`."""
+        """Execute an effect, with `_perform_common` for those of all cores."""
         raise NotImplementedError
 
     def _counts_on(self, peer: PeerID) -> bool:
-        """Tell whether we work with this peer: the guard lets it cost more than a stranger."""
+        """Tell whether a peer is a member, to which the guard allows more resources."""
         raise NotImplementedError
 
     async def _open(self, nursery: trio.Nursery) -> None:
         """Start what is needed before the core."""
 
-    # --- taking part ---
+    # --- running ---
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Take part until cancelled."""
@@ -111,15 +107,15 @@ class WholeModelPeer(Generic[EventT, EffectT]):
             await self._driver.run()
 
     def contacts_found(self, peers: tuple[PeerID, ...]) -> None:
-        """These are in the run, by the directory."""
+        """Update the run's members, as listed in the DHT."""
         self._driver.feed(ContactsFound(trio.current_time(), peers))
 
     def drain(self) -> None:
-        """Tell the members, finish what is on its way; `hooks.left` is called then."""
+        """Notify the members and finish what is in flight. `hooks.left` is called afterwards."""
         self._driver.feed(DrainWanted(trio.current_time()))
 
     async def on_model(self, fn: Callable[..., Any], *args: Any) -> Any:
-        """Do something with the model between two jobs."""
+        """Call a function on the compute thread, between two jobs."""
         return await self._compute.run_own(fn, *args)
 
     def _tick(self, now_s: float) -> None:
@@ -157,7 +153,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
     # --- members ---
 
     def _heard(self, incoming: Incoming, message: Any) -> Answer:
-        """Give the core a message that wants no answer."""
+        """Give the core a one-way message."""
         self._driver.feed(Received(trio.current_time(), incoming.peer, message))
         return Answer()
 

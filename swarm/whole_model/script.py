@@ -1,4 +1,4 @@
-"""What a mode does otherwise when somebody's own script trains the model, see `swarm.script.thread`."""
+"""Adapts a whole-model mode to a model that a user's script trains; see `swarm.script.thread`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LAST_COMPARISON_S: Final = 1.0
 
 
 class ScriptMode(WholeModelMode[ModelT, PeerT]):
-    """Stands before a mode among the bases of a class."""
+    """A mixin that precedes the mode among a class's bases."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         return await self._thread.run_batch(record)
 
     def _model_of(self, learner: AttachedLearner) -> ModelT:
-        """Return the script's model as the mode has one."""
+        """Wrap the script's model in the mode's state."""
         raise NotImplementedError
 
     async def run(
@@ -80,7 +80,7 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
         return dataclasses.replace(progress, warnings=(*progress.warnings, *self._monitor.warnings))
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
-        """The model is there already."""
+        """The script has already built the model."""
         if self._model is None:
             announce_alone(self._presence)
             self._model = self._model_of(self._attached)

@@ -14,6 +14,7 @@ from murmura.node.assembly.status import unhealthy_reasons
 from murmura.node.cli.entry import run as cli
 from murmura.node.run import checkpoints
 from murmura.protocols.ids import RunID
+from murmura.swarm.learner.learner import Learner
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
 from murmura.swarm.state.part import PartFacts
@@ -32,6 +33,11 @@ TABLES = {
     "pipeline": "stages = {nodes}\nmicrobatches = 2",
     "moe": "grid = [2, 2]\nhidden = 16\nk = 2\nnodes_to_start = {nodes}",
 }
+EXPORT_KEYS = {
+    *("path", "model", "run", "run_id", "step", "bytes", "validation_loss", "models"),
+    *("moe", "trunks", "expert_steps_min", "expert_steps_max"),
+}
+"""The same in every mode, and with or without a running node."""
 RUN = """
 name = "final"
 mode = "{mode}"
@@ -82,7 +88,9 @@ def finish(folder, mode, *, nodes=1, graceful=True):
         if nodes == 2:
             services.append((await start(world, "two", joins=first))[1])
         statuses.extend([await until(service, finished) for service in services])
-        assert (await services[0].export(folder / "live", {}))["warnings"] == []
+        facts = await services[0].export(folder / "live", {})
+        assert facts.pop("warnings") == []
+        assert facts.keys() == EXPORT_KEYS
         for service in services if graceful else ():
             await service.drain(4.0)
 
@@ -106,9 +114,12 @@ def measured_loss(folder):
 
 
 @pytest.mark.parametrize("mode", TABLES)
-def test_the_offline_export_equals_the_live_one_and_has_the_reported_loss(tmp_path, mode):
+def test_the_offline_export_equals_the_live_one_and_has_the_reported_loss(tmp_path, capsys, mode):
     status = finish(tmp_path, mode)
-    assert export(tmp_path) == 0
+    for command in (["checkpoints", "export"], ["export"]):
+        capsys.readouterr()
+        assert export(tmp_path, "--json", command=command) == 0
+        assert json.loads(capsys.readouterr().out).keys() == {"schema_version", *EXPORT_KEYS}
     assert_equals_live(tmp_path)
     assert measured_loss(tmp_path) == pytest.approx(status["held_out_loss"], abs=1e-4)
 
@@ -234,4 +245,23 @@ def test_peers_that_restart_after_the_end_still_offer_their_models(tmp_path):
         await until(one, lambda status: status.get("neighbours_live"))
         assert (await one.export(tmp_path / "mean", {"consensus": True}))["models"] == 2
 
+    play(tmp_path, script)
+
+
+@pytest.mark.parametrize("mode", ["collective", "gossip", "moe"])
+@pytest.mark.parametrize(("failing", "activity"), [("__init__", "loading"), ("_train", "training")])
+def test_a_node_that_runs_out_of_memory_says_so_and_does_not_restart(
+    tmp_path, monkeypatch, mode, failing, activity
+):
+    write_run(tmp_path, mode)
+
+    def fail(*args, **options):
+        raise MemoryError
+
+    async def script(world):
+        _, service = await start(world, "one")
+        status = await until(service, lambda status: status["data_problem"])
+        assert f"ran out of memory while {activity}" in status["data_problem"]
+
+    monkeypatch.setattr(Learner, failing, fail)
     play(tmp_path, script)

@@ -1,6 +1,7 @@
 """Daemons of this checkout train together with those of earlier releases, which are taken from git."""
 
 import os
+import re
 import subprocess
 import sys
 import sysconfig
@@ -13,6 +14,9 @@ from safetensors.torch import load_file
 
 from murmura.node.control.local import MURMURA, LocalNode
 from tests.patience import PATIENCE_S
+from tests.swarm.data.corpus.runs import edited, faq, write_rows
+from tests.swarm.data.legacy.runs import legacy_run_file
+from tests.swarm.huggingface.folders import make_folder
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -38,6 +42,44 @@ TOGETHER = {
     "gossip": lambda section: section["neighbours_live"] == 2 and section["models_taken"] > 0,
     "moe": lambda section: section["peers"] == 3 and section["experts_hosted"] > 0,
 }
+VARIANTS = {
+    "text": "local_steps = 10",
+    "documents": "local_steps = 10",
+    "chats": "",
+    "recipe": "",
+    "own data": "",
+    "verified": 'local_steps = 5\naggregate = "clip"\n[security]\nverify = true',
+    "lion": 'local_steps = 10\nmethod = "lion"',
+    "one_byte": 'local_steps = 10\nmethod = "one_byte"',
+}
+"""Collective runs, with their tables. The first three are the older kinds of data."""
+
+
+def run_file_of(variant, folder, released):
+    """Write the file of a run without an end in sight, as far as possible with the release."""
+
+    def ask(*words):
+        environ = released["environ"] | {"MURMURA_STATE_DIR": str(folder / "node")}
+        return subprocess.check_output([*released["command"], *words], env=environ, text=True)
+
+    (text := folder / "text.txt").write_text("".join(f"{n} bottles\n" for n in range(5000)))
+    if variant == "chats":
+        model = make_folder(folder / "model", max_position_embeddings=64)
+        run = legacy_run_file(write_rows(folder / "faq.jsonl", faq(400)), model)
+        run = edited(run, steps=1_000_000, batch=2)
+    elif variant in ("recipe", "own data"):
+        run = ask("new", text, *(["--own-data"] if variant == "own data" else []))
+        run = re.sub(r"(?m)^(steps|passes|tokens) = .*", "steps = 1000000", run)
+        run = re.sub(r"(?m)^passes_max = .*", "passes_max = 1000000", run)
+        run = edited(run, width=32, batch=4)
+    else:
+        data = ask(
+            "config", "data", text, "--kind", "documents" if variant == "documents" else "text"
+        )
+        run = f'name = "old"\nmode = "collective"\n{data}{TEXT_MODEL}{TRAINING}'
+        run += f"[collective]\n{VARIANTS[variant]}\n"
+    (path := folder / "run.toml").write_text(run)
+    return path
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -91,6 +133,28 @@ def test_releases_train_together_without_protocol_faults(
         for node in nodes:
             node.wait_until(has_trained, PATIENCE_S)
         for node in nodes:
+            assert node.ask("status")["network"]["faults"] == 0, node.tail()
+
+
+@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+@pytest.mark.parametrize("variant", ["recipe", "own data", "verified"])
+def test_each_workload_and_defence_averages_with_an_earlier_release(
+    tmp_path_factory, released, variant
+):
+    folder = tmp_path_factory.mktemp("m")
+    flags = ("--run", str(run_file_of(variant, folder, released)))
+    with ExitStack() as stack:
+        nodes = []
+        for number, options in enumerate([released, {}]):
+            node = LocalNode(folder / str(number), *flags, "--threads", "1", **options)
+            nodes.append(stack.enter_context(node))
+            node.wait_ready(PATIENCE_S)
+            flags = ("--join", nodes[0].ask("invite")["invite"], "--data", str(folder / "text.txt"))
+        for node in nodes:
+            node.wait_until(
+                lambda status: status["services"].get("collective", {}).get("group") == 2,
+                PATIENCE_S,
+            )
             assert node.ask("status")["network"]["faults"] == 0, node.tail()
 
 

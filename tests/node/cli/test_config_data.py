@@ -9,9 +9,11 @@ import pytest
 from click.testing import CliRunner
 
 from murmura.node.cli.commands.config import command
-from murmura.protocols.run import DocumentsSpec, TextSpec
+from murmura.protocols.run import DocumentsSpec, TextSpec, run_from_plain
 from murmura.protocols.schema import decode
+from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.legacy.text import read_run_text, read_text
+from tests.swarm.data.corpus.runs import faq, new, write_rows
 
 
 @pytest.mark.parametrize(
@@ -103,3 +105,17 @@ def test_what_is_no_text_is_not_blessed(
     result = CliRunner().invoke(command, ["data", pattern])
     assert result.exit_code != 0
     assert "sha256" not in result.output
+
+
+def test_the_kind_examples_has_the_hash_of_murmura_new_and_trains(tmp_path):
+    (tmp_path / "a.txt").write_text("".join(f"{n} bottles\n\n" for n in range(3000)))
+    result = CliRunner().invoke(command, ["data", str(tmp_path), "--kind", "examples"])
+    run = run_from_plain({"name": "a", **tomllib.loads(result.output)})
+    assert (run.data.kind, run.data.sha256) == ("examples", new(tmp_path).data.sha256)
+    assert b"2999 bottles" in bytes(open_text(run).tokens)
+
+
+def test_the_kind_examples_refers_conversations_to_murmura_new(tmp_path):
+    rows = write_rows(tmp_path / "faq.jsonl", faq(3))
+    result = CliRunner().invoke(command, ["data", str(rows), "--kind", "examples"])
+    assert "murmura new PATH --model MODEL" in str(result.exception)

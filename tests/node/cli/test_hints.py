@@ -41,6 +41,7 @@ SHOWN_BY = {
     "node/run/bench.py": ["bench", "plan"],
     "node/export/checkpoints.py": ["export", "checkpoints export"],
     "node/export/options.py": ["export", "checkpoints export", "eval"],
+    "node/stored/export.py": ["export", "checkpoints export", "eval"],
     "node/run/file.py": ["run", "config check", "doctor"],
     "node/run/file_places.py": ["run"],
     "node/run/forecast.py": ["run", "config check", "doctor"],
