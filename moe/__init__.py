@@ -1,15 +1,15 @@
-"""Decentralized mixture of experts (Learning@home, arXiv:2002.04013): layers whose experts live on other nodes.
+"""Decentralized mixture of experts (Learning@home, arXiv:2002.04013) with experts on other nodes.
 
-server      experts hosted here: answers forward and backward, and steps after each backward batch
-gate        product-key and X-MoE scores, noise, and the loss that keeps experts evenly used
+server      hosts experts: serves forward and backward, and steps after each backward batch
+gate        product-key and X-MoE scores, noise, and the load-balancing loss
 competition CompeteSMoE: experts compete for some rows, and the gate learns to predict the winners
 layer       RemoteMixtureOfExperts: an ordinary nn.Module
-network     what the layer calls: finds experts and asks their hosts, in parallel, from any thread
-bridge      from other threads into the event loop and back
-search      the directory side: prefixes looked up and announced
-placing     snapshots, adoption and hand-over: the shell of protocols.moe.placement
+network     the layer's client: finds experts and calls their hosts in parallel, from any thread
+bridge      calls into the event loop from other threads
+search      looks up and announces prefixes in the DHT
+placing     snapshots, adoption and handoff: the I/O shell of protocols.moe.placement
 model       a byte transformer whose feed-forward layers are remote mixtures
-mode        all of it as one mode of a run
+mode        combines the above into a training mode
 """
 
 from murmura.protocols.earlier_names import redirect

@@ -1,4 +1,4 @@
-"""From other threads into the event loop: a thread waits there for what only the loop can do."""
+"""Blocking calls into the event loop from other threads."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ Result = TypeVar("Result")
 
 
 class Bridge:
-    """Runs async functions for other threads until it is closed; what is under way then is cancelled.
+    """Runs async functions for other threads. Closing it cancels the calls in flight.
 
-    Made in the event loop; `call` is for any other thread.
+    Create it in the event loop, and use `call` from any other thread.
     """
 
     def __init__(self) -> None:

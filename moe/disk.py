@@ -1,9 +1,8 @@
-"""What a node of a moe run has on disk, so that a run that all its nodes leave goes on where it was.
+"""On-disk state of a moe node, so that a run can resume after all its nodes have stopped.
 
-| below `checkpoints` | |
-|---|---|
-| `expert+ffn.0.3/` | one expert's state: of what it hosts its own, of what others host the snapshot that it keeps, with the host's signature |
-| `hosts.msgpack` | whom it has seen as host of which expert, and when last: signatures count by that |
+Under `checkpoints`:
+- `expert+ffn.0.3/`: the state of a hosted expert, or a backup snapshot with its host's signature.
+- `hosts.msgpack`: each expert's known hosts and when last seen, which decides whose signatures count.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ _FORGET_S: Final = 300.0
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A snapshot with what its host signed."""
+    """A snapshot with its host's signed statement."""
 
     offer: SnapshotOffer
     snapshot: Snapshot
@@ -60,7 +59,7 @@ class Held:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What an earlier life of this node has left."""
+    """State restored from before this node's restart."""
 
     seen: Mapping[ExpertUID, Sequence[Seen]]
     held: Mapping[ExpertUID, Held]
@@ -68,7 +67,7 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class _SeenHosts:
-    """One expert's line in the file `hosts.msgpack`."""
+    """One expert's entry in `hosts.msgpack`."""
 
     uid: UIDText
     hosts: Annotated[tuple[Seen, ...], Size(1, HOSTS_MAX)]
@@ -139,7 +138,7 @@ Writable: TypeAlias = Mapping[ExpertUID, tuple[Part, ComputeThread]]
 
 
 class ExpertDisk:
-    """Reads at the start what an earlier life has left, and writes what is held from then on."""
+    """Restores saved experts at startup and persists the node's experts afterwards."""
 
     def __init__(
         self, context: RunContext, codec: ComputeThread, known: Collection[ExpertUID]

@@ -1,4 +1,4 @@
-"""Why a mixture could not be computed."""
+"""Errors raised when a mixture cannot be computed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _NAMED_MAX = 8
 
 
 class TooFewExpertsError(Exception):
-    """Some rows got fewer than `k_min` answers, though other experts were tried. Worth a retry: hosts come back."""
+    """Some rows got fewer than `k_min` responses despite fallbacks. Retryable: hosts may return."""
 
     def __init__(self, layer: str, *, rows: int, k_min: int, tried: Sequence[ExpertUID]) -> None:
         names = ", ".join(map(str, tried[:_NAMED_MAX])) or "none, because no live expert is known"

@@ -1,4 +1,4 @@
-"""The whole model of a moe run, gathered from the nodes: to be used, or for another run to begin from."""
+"""Gathers the full model of a moe run from its nodes, for inference or to initialize another run."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _TRIES: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """Gathers, on a node that trains."""
+    """Gathers the model on a training node."""
 
     context: RunContext
     resources: Resources
@@ -114,7 +114,7 @@ class Export:
 
 
 class _Whole:
-    """A whole checkpoint that is being written: its files are named by the trunk's step, whatever the experts' are."""
+    """A full checkpoint being written. All files are named by the trunk's step, not the experts'."""
 
     def __init__(self, context: RunContext, step: int, trunk: Mapping[str, Tensor]) -> None:
         self.step = step

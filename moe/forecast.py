@@ -1,4 +1,4 @@
-"""What the parts of a moe run will take, without torch: the trunk of a node that trains, and one expert of a host."""
+"""Torch-free memory estimates for a moe run: a trainer's trunk and one hosted expert."""
 
 from __future__ import annotations
 

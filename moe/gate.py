@@ -1,6 +1,6 @@
-"""Gates: which experts suit an input. They score coordinates of a grid, not experts, so a large grid costs little.
+"""Gates that route inputs to experts. They score grid coordinates, so large grids are cheap.
 
-Letters: R rows, C width, S_i size of dimension i, N experts looked at.
+Shapes: R rows, C width, S_i size of dimension i, N candidate experts.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ _TEMPERATURE: Final = 0.3
 
 
 class Gate(nn.Module, ABC):
-    """score(expert) = sum of its coordinates' scores, which is what the beam search relies on.
+    """An expert's score is the sum of its coordinates' scores. The beam search relies on this.
 
     Args:
-      noise: standard deviation of what is added to scores in training mode.
-      generator: of the noise; None draws from torch's own.
+      noise: Standard deviation of the noise added to scores in training mode.
+      generator: RNG for the noise. None uses torch's default.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What is known of the mode `moe` without torch."""
+"""Torch-free metadata of the `moe` mode."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""A mixture of remote experts as an ordinary module.
+"""A mixture of remote experts as an `nn.Module` (Ryabinin and Gusev 2020, arXiv:2002.04013).
 
-Letters: R rows, C width, G groups of rows that are routed together (R when each row is routed alone), N experts looked at,
-M rows over all calls of one forward pass.
+Weights are a softmax over the experts that responded. Failed calls are retried on other experts,
+and only rows left with fewer than `k_min` responses are an error. Gradients reach the inputs and
+the gate through the experts that responded; one that fails the backward call contributes none.
 
-Source: Ryabinin and Gusev 2020, arXiv:2002.04013. Weights are a softmax over the experts that answered; what failed is asked of
-others, and only rows with fewer than `k_min` answers in the end are an error. Gradients flow to inputs and gate through the
-experts that answered; one that does not answer the backward pass gives none.
+Shapes: R rows, C width, G groups of rows routed together (R if each row is routed alone),
+N candidate experts, M rows over all calls of one forward pass.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ BEAM_MIN: Final = 16
 
 @dataclass(slots=True)
 class _Call:
-    """One expert that answered, for some rows."""
+    """A successful call to one expert for some rows."""
 
     answered: Answered
     column: int
@@ -55,8 +55,6 @@ class _Call:
 
 @dataclass(slots=True)
 class LayerStats:
-    """What a layer has seen."""
-
     experts_missing: int = 0
     """Experts asked for a forward pass that did not answer rightly."""
     gradients_missing: int = 0
@@ -66,17 +64,17 @@ class LayerStats:
 
 
 class RemoteMixtureOfExperts(nn.Module):
-    """Sends each row to the k experts of its gate's choice and returns the weighted sum of their outputs.
+    """Routes each row to the gate's top k experts and returns the weighted sum of their outputs.
 
     Args:
-      network: finds and asks experts.
-      grid: the layer's name and the sizes of its grid.
-      width: of the input and the output.
-      k: experts for each row, or sample.
-      k_min: fewer answers are an error.
-      route: `sample` decides once for each sample, by the mean over its middle dimensions.
-      router, scores, compete_share, compete_challengers: as in `MoeSpec`.
-      noise: standard deviation of the noise on scores in training.
+      network: Finds and calls experts.
+      grid: The layer's name and grid dimensions.
+      width: Input and output width.
+      k: Experts per row or sample.
+      k_min: Minimum number of responses; fewer is an error.
+      route: `sample` routes once per sample, using the mean over its middle dimensions.
+      router, scores, compete_share, compete_challengers: See `MoeSpec`.
+      noise: Standard deviation of the noise added to scores in training.
     """
 
     def __init__(
@@ -279,7 +277,7 @@ def _combine(rows: Tensor, calls: Sequence[_Call], y: Tensor, weights: Tensor) -
 
 
 class _Outputs(torch.autograd.Function):
-    """The outputs of all calls, one after the other; its backward asks the experts for the inputs' gradients."""
+    """Concatenates the outputs of all calls. Backward requests input gradients from the experts."""
 
     @staticmethod
     def forward(

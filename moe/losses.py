@@ -1,4 +1,4 @@
-"""Keeps the state of an expert whose work the run loses, and tells the operator."""
+"""Saves an expert's state when the run discards its progress, and notifies the operator."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How fast this machine computes an expert: what `murmura bench` shows of a moe run, and what bounds how many it hosts. Loads torch."""
+"""Benchmarks an expert, for `murmura bench` and to limit how many a node hosts. Imports torch."""
 
 from __future__ import annotations
 

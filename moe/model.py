@@ -1,7 +1,7 @@
-"""A byte transformer whose feed-forward layers are mixtures: remote ones, or all in one process to compare with.
+"""A byte transformer whose feed-forward layers are remote mixtures, or local ones as a baseline.
 
-Experts have the shape of the byte transformer's own feed-forward layer. Every node builds an expert with the same initial
-weights, from the run's seed and the expert's name.
+Experts have the shape of the byte transformer's feed-forward layer. Their initial weights derive
+from the run's seed and the expert's name, so they are identical on every node.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ def auxiliary_loss(stage: nn.Module, spec: MoeSpec) -> Tensor:
 
 
 class LocalMixture(nn.Module):
-    """What RemoteMixtureOfExperts computes when every expert answers, in one process."""
+    """Single-process equivalent of `RemoteMixtureOfExperts` when every expert responds."""
 
     def __init__(
         self, grid: Grid, experts: dict[ExpertUID, FeedForward], width: int, spec: MoeSpec

@@ -1,7 +1,7 @@
-"""What a layer calls: finds experts, and asks their hosts in parallel, from any thread but the event loop's.
+"""Finds experts and calls their hosts in parallel. Use from any thread except the event loop's.
 
-Everything that goes wrong with one expert is an absent answer, never an error: late, gone, busy, draining, wrong. The host is
-left alone for a while (`protocols.moe.dispatch`), and the layer goes on with those that answered.
+A late, missing, busy, draining or invalid expert yields no response rather than an error. Its host
+is backed off (`protocols.moe.dispatch`), and the layer continues with the other responses.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _GONE: Final = (CallTimeoutError, PeerUnreachableError, StreamClosedError)
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """One expert's output, and what its backward needs."""
+    """One expert's output and the context for its backward call."""
 
     uid: ExpertUID
     peer: PeerID
@@ -64,7 +64,7 @@ class Answered:
 
 
 class ExpertNetwork(Protocol):
-    """What `moe.layer` needs. All methods wait, and are for any thread but the event loop's."""
+    """The interface `moe.layer` needs. All methods block; do not call them from the event loop."""
 
     def find(
         self, grid: Grid, scores: Sequence[Sequence[float]], *, beam: int
@@ -90,12 +90,12 @@ class ExpertNetwork(Protocol):
 
 
 class RemoteExperts:
-    """The network as it is.
+    """`ExpertNetwork` over the real network.
 
     Args:
-      caller: whose guard counts what is wrong with answers.
-      local: experts on this node, which are asked without the network.
-      failed: told of every host whose call came to nothing for a reason of the network's.
+      caller: RPC client. Its guard records invalid responses.
+      local: Experts on this node, which are called directly.
+      failed: Called with each host whose call failed with a network error.
     """
 
     def __init__(

@@ -1,6 +1,6 @@
-"""One node's part in a network of experts, put together: what it hosts, what it knows, and how it asks others.
+"""Assembles a node's expert server, its view of other experts and its client.
 
-The mode `moe` and scripts of `murmura.join` use the same class: it needs a caller, a directory and a compute thread.
+Shared by the `moe` mode and `murmura.join` scripts. Needs a caller, a DHT and a compute thread.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _SMALL_GRID: Final = 4096
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerSettings:
-    """How a node hosts and asks."""
+    """Settings for hosting and calling experts."""
 
     announced_s: float = 60.0
     """How long the directory names us after we went silently."""
@@ -63,13 +63,13 @@ class PeerSettings:
 
 
 class ExpertPeer:
-    """Made in the event loop.
+    """One node in a network of experts. Create it in the event loop.
 
     Args:
-      rate: learning rate of an expert's step, counted from 0.
-      unix_s: wall clock.
-      failed: told of hosts that calls could not reach.
-      newer: told when a caller knows a newer generation of an expert here.
+      rate: Maps an expert's 0-based step to its learning rate.
+      unix_s: Wall clock.
+      failed: Called with unreachable hosts.
+      newer: Called when a caller knows a newer generation of a local expert.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""What a node does so that experts outlive their hosts: the shell of `protocols.moe.placement`.
+"""Keeps experts available when hosts fail or leave: the I/O shell of `protocols.moe.placement`.
 
-Snapshots of hosted experts go to keepers; an orphan is adopted from the newest that its last host signed; a node that leaves
-hands its experts over first. Bytes move through the service `state`, checked against the signed root.
+Hosts send snapshots to keepers, and hand off their experts before leaving. An orphan is adopted from
+its last host's newest signed snapshot. Data moves via `state` and is checked against the signed root.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ _KEEP_S: Final = 30.0
 
 @dataclass(slots=True)
 class _Offered:
-    """An expert that another node wants us to take, until that is decided."""
+    """A pending handoff of an expert from another node."""
 
     over: trio.Event
     epoch: int = 0
@@ -129,15 +129,15 @@ async def _no_state(uid: ExpertUID) -> None:
 
 
 class ExpertPlacing:
-    """One node's experts, from the first to the last.
+    """Manages the lifecycle of one node's experts.
 
     Args:
-      peer: where they are hosted and announced.
-      make: builds an expert with its initial weights; called on the compute thread.
-      row: shape of one row of an expert's input.
-      capacity: experts that this node is willing to host.
-      left: called when nothing is held here any more.
-      initial: returns what an expert begins from; None: its initial weights. May raise StartMisfitError.
+      peer: Hosts and announces the experts.
+      make: Builds an expert with its initial weights. Called on the compute thread.
+      row: Shape of one input row of an expert.
+      capacity: Maximum number of experts to host.
+      left: Called once this node holds nothing.
+      initial: Returns an expert's starting state (None: initial weights). May raise StartMisfitError.
     """
 
     def __init__(

@@ -1,8 +1,8 @@
-"""Replicas: the shell of `protocols.moe.replicas`. Popular and thin experts are answered for by other nodes as well.
+"""Replicates popular and thin experts on other nodes: the I/O shell of `protocols.moe.replicas`.
 
-A replica begins from a snapshot that its host signed, as an adopter does. It answers the same calls in the host's generation, steps
-by itself, and sends its parameters to the host every few seconds; the host blends them into its own and sends the outcome back.
-The optimizers' moments stay each one's own.
+A replica starts from a host-signed snapshot, serves the same calls in the host's generation and
+steps independently. Every few seconds it sends its parameters to the host, which blends them into
+its own and returns the result. Optimizer moments are not shared.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ _RELEASE_S: Final = 3.0
 
 
 class Copies(Protocol):
-    """What is needed of the node's keeper."""
+    """The interface that replication needs from the node's keeper."""
 
     async def signed_snapshot(self, uid: ExpertUID) -> SnapshotOffer | None:
         """Return the newest state of an expert that we host, signed, and ready to be fetched."""
@@ -116,11 +116,11 @@ class Copies(Protocol):
 
 
 class ReplicaPlacing:
-    """One node's replicas, those of its experts and those that it is.
+    """Manages the replicas of this node's experts and the replicas it serves for other hosts.
 
     Args:
-      core: decides.
-      copies: of the node's experts.
+      core: Makes the decisions.
+      copies: Snapshots of the node's experts.
     """
 
     def __init__(

@@ -1,10 +1,10 @@
-"""Experts that somebody's own script hosts and asks: the mode `moe` without a model of its own.
+"""Hosts and calls experts from a user's script: the `moe` mode without a built-in model.
 
     script's thread                             trio thread
     Server(swarm, {...})      -- host ------->    ExpertPeer, as in the daemon
     RemoteMixtureOfExperts    -- calls ------>    the network behind it
 
-Experts compute on a thread of the node's; the layer, and all else of the script's model, on the script's own.
+Experts run on a node thread. The layer and the rest of the model run on the script's thread.
 """
 
 from __future__ import annotations
@@ -124,7 +124,7 @@ def flat_optimizer(make: MakeTorchOptimizer) -> tuple[MakeOptimizer, float]:
 
 @dataclass(frozen=True, slots=True)
 class Hosting:
-    """What a server is to host."""
+    """The experts that a server should host."""
 
     modules: Mapping[ExpertUID, nn.Module]
     optimizer: MakeOptimizer
@@ -133,7 +133,7 @@ class Hosting:
 
 
 class ScriptExperts:
-    """One script's part in a run of experts. Its methods are for the script's threads, but for those of the mode."""
+    """A script's handle on a moe run. Call it from script threads, except for the mode's methods."""
 
     def __init__(self) -> None:
         self._hosting: Hosting | None = None
@@ -233,7 +233,7 @@ class ScriptExperts:
 
 
 class _Network:
-    """The network of whichever peer is up."""
+    """Delegates to the network of the currently running peer."""
 
     def __init__(self, part: ScriptExperts) -> None:
         self._part = part
@@ -258,7 +258,7 @@ class _Network:
 
 
 class ScriptExpertsMode:
-    """A run of experts that live in scripts, on this script's node."""
+    """The mode of a script's node in a run whose experts are defined by scripts."""
 
     name = MODE
     batch_max = ROWS_MAX

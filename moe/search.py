@@ -1,7 +1,7 @@
-"""The directory side of experts: keeps the prefix view fresh, searches it, and announces what this node hosts.
+"""Expert discovery in the DHT: refreshes and searches the prefix view, and announces local experts.
 
-Each host writes one record under each prefix of its experts, so a search reads one key for each prefix, however many hosts
-have something there.
+Each host writes one record under each prefix of its experts, so a search reads one key per prefix
+regardless of the number of hosts.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ _RECENT_MAX: Final = 512
 
 
 class ExpertSearch:
-    """Looks prefixes up, in the background and for searches. Used from the event loop.
+    """Looks up prefixes in the background and on demand. Use from the event loop.
 
     Args:
-      unix_s: wall clock, by which records expire.
-      faulty: told of hosts whose records are no statements.
-      looked: called again and again, when what is known is to be told.
-      found: told of every host that has a record under a prefix.
+      unix_s: Wall clock for record expiry.
+      faulty: Called with hosts whose records are not valid statements.
+      looked: Called periodically, when the current view should be reported.
+      found: Called with every host that has a record under a prefix.
     """
 
     def __init__(
@@ -159,7 +159,7 @@ class ExpertSearch:
 
 
 class ExpertAnnouncer:
-    """Writes this node's records, one for each prefix. The directory renews them by itself."""
+    """Publishes one record per prefix for this node. The DHT renews them automatically."""
 
     def __init__(self, directory: Directory, run: RunID, *, lifetime_s: float) -> None:
         self._directory = directory

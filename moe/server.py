@@ -1,12 +1,12 @@
-"""Experts hosted on this node: answers the service `expert`, on one compute thread.
+"""Serves the `expert` service for this node's experts, on one compute thread.
 
-Rules:
-- Requests of many peers for one expert that wait together are computed together, oldest first (`swarm.hosting.compute`).
-- Forward keeps nothing. Backward computes the forward again on the inputs that come with it, and the optimizer steps at once
-  after each backward batch: gradients are stale by the steps since the forward pass, which is measured, and bounded.
-- What one peer sends cannot spoil another's answer: a batch that is not finite is computed again, each request alone.
-- Requests and answers are on the CPU. A batch that does not fit the device is computed in parts, and still makes one step.
-- A request that knows a newer generation of an expert makes its host look whether it has been replaced (`protocols.moe.placement`).
+- Queued requests for one expert are batched across peers, oldest first (`swarm.hosting.compute`).
+- Forward is stateless. Backward recomputes it from the inputs in the request, and the optimizer steps
+  after each backward batch. Gradient staleness (steps since the forward) is measured and bounded.
+- Peers cannot corrupt each other's results: a non-finite batch is recomputed request by request.
+- Requests and responses are on the CPU. A batch too large for the device is split, but is one step.
+- A request naming a newer generation makes the host check whether it has been replaced
+  (`protocols.moe.placement`).
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ _SMOOTHED: Final = 0.05
 
 @dataclass(slots=True)
 class ExpertStats:
-    """What one expert has done on this node. Written on the compute thread, read anywhere."""
+    """Statistics of one local expert. Written on the compute thread, readable from any thread."""
 
     backward_rows: int = 0
     steps: int = 0
@@ -78,11 +78,7 @@ class ExpertStats:
 
 @dataclass(slots=True)
 class Expert:
-    """One hosted expert.
-
-    Args:
-      row: shape of one row of the input.
-    """
+    """One hosted expert. `row` is the shape of one input row."""
 
     uid: ExpertUID
     epoch: int
@@ -101,7 +97,7 @@ class Expert:
 
 @dataclass(frozen=True, slots=True)
 class _Item:
-    """One request, as the compute thread gets it."""
+    """One request queued for the compute thread."""
 
     x: Tensor
     grad_y: Tensor | None = None
@@ -114,9 +110,9 @@ class ExpertServer:
     """Hosts experts.
 
     Args:
-      rate: learning rate of an expert's step, counted from 0.
-      clip_norm: bound on an expert's gradient; 0 turns clipping off.
-      newer: told when a caller knows a newer generation than ours.
+      rate: Maps an expert's 0-based step to its learning rate.
+      clip_norm: Maximum gradient norm of an expert. 0 disables clipping.
+      newer: Called when a caller knows a newer generation than ours.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Snapshots of experts on one node: the newest of each that it hosts, and one of each that it keeps for another host."""
+"""A node's expert snapshots: the newest of each hosted expert, and one per expert it backs up."""
 
 from __future__ import annotations
 
@@ -20,11 +20,7 @@ from murmura.swarm.state.snapshot import Snapshot
 
 
 class ExpertSnapshots:
-    """What others may fetch, and what is written to the disk.
-
-    Args:
-      server: has the hosted experts.
-    """
+    """The snapshots that are served to peers and written to disk. `server` has the hosted experts."""
 
     def __init__(
         self,

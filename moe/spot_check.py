@@ -1,12 +1,12 @@
-"""Whether hosts answer what their experts' states make of the question: looked at by whoever keeps those states.
+"""Spot checks by keepers that a host's outputs match its experts' snapshots.
 
-A node that trains asks hosts all the time, and of some of their experts it keeps one snapshot after the other. An answer that was
-given between two of them is about what both would say: nearer to one of them than they are to each other, as a rule. So nothing
-is sent for this, and no host can tell which of its answers is looked at.
+A trainer calls hosts continuously and keeps successive snapshots of some of their experts. An output
+produced between two snapshots is normally closer to one of their outputs than those are to each
+other. The check needs no extra traffic, and a host cannot tell which responses are checked.
 
-A host that names itself and gives nothing is found as well, so nobody can take an expert from all by claiming it.
+Hosts that announce an expert but never respond are also detected, so a false claim cannot block it.
 
-Not seen here: a host that spoils the state itself, and answers by it.
+Not detected: a host that corrupts the state itself and responds consistently with it.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class _Noted:
 
 @dataclass(slots=True)
 class _Silence:
-    """Calls that came to nothing, one after the other."""
+    """A streak of consecutive failed calls."""
 
     since_s: float
     last_s: float
@@ -69,12 +69,12 @@ class _Silence:
 
 
 class SpotChecker:
-    """Of one node, on the hosts of the experts that it keeps.
+    """Checks the hosts of the experts that this node is a keeper of.
 
     Args:
-      kept: what is kept here, by expert.
-      build: makes an expert of a state, on the compute thread.
-      found_false: told of who answers otherwise than its experts would.
+      kept: The local snapshots, by expert.
+      build: Builds an expert from a state, on the compute thread.
+      found_false: Called with a host whose outputs do not match its experts.
     """
 
     def __init__(

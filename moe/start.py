@@ -1,4 +1,4 @@
-"""A moe run that goes on from a whole checkpoint of another moe run: what its parts need, and whether the files fit."""
+"""Starts a moe run from another moe run's full checkpoint: required tensors and file validation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The learning task of a moe run: text, a transformer with remote experts, and a loss that keeps them evenly used."""
+"""The training task of a moe run: text, a transformer with remote experts and a load-balancing loss."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ _PAUSE_S: Final = 0.25
 
 
 class MoeTask(TextTask):
-    """Used on the thread that trains.
+    """Use on the training thread.
 
     Args:
-      failed: told of every step that found too few experts, before it is tried again.
+      failed: Called before retrying a step that found too few experts.
     """
 
     def __init__(

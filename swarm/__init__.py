@@ -1,4 +1,4 @@
-"""Training together: hosting, pipeline, averaging, tensors, state."""
+"""Distributed training runtime: model hosting, pipeline, averaging, tensors and state."""
 
 from murmura.protocols.earlier_names import redirect
 

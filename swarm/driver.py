@@ -1,6 +1,6 @@
-"""Drives cores against the real clock and network: events in, effects out, in order, one at a time.
+"""Drives protocol cores with the real clock and network, one event at a time, in order.
 
-The simulator drives the same cores; whatever a driver decides by itself would be untested there, so this one decides nothing.
+The driver makes no decisions: the simulator runs only the cores, so they would go untested.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ EventT = TypeVar("EventT")
 
 
 class Driver(Generic[EventT]):
-    """Feeds one or several cores of one owner. Used from the event loop only.
+    """Feeds events to one owner's cores. Use only from the event loop.
 
     Args:
-      handle: gives one event to its core and performs the effects; may `feed` more, which come after.
-      wake_at_s: when the first core wants its tick.
-      tick: feeds ticks to the cores for which it is time.
+      handle: Passes an event to its core and performs the effects. Events it feeds are queued.
+      wake_at_s: Returns when the next tick is due.
+      tick: Ticks the cores that are due.
     """
 
     def __init__(
@@ -40,17 +40,17 @@ class Driver(Generic[EventT]):
         self._kick = trio.Event()
 
     def feed(self, event: EventT) -> None:
-        """Let the cores take an event, and do what they say, before anything else happens."""
+        """Process an event and perform its effects before anything else runs."""
         self._events.append(event)
         self._pump()
 
     def open(self) -> None:
-        """Take events from now on; those fed before come first."""
+        """Start processing events, beginning with those already queued."""
         self._open = True
         self._pump()
 
     async def run(self) -> None:
-        """Open, and tick the cores when they ask for it, until cancelled."""
+        """Open the driver and tick the cores when due, until cancelled."""
         self.open()
         try:
             while True:

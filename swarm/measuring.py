@@ -1,4 +1,4 @@
-"""What a mode measures of a machine before it takes part: `swarm.mode_info.ModeInfo.measure`. No torch here."""
+"""Benchmark helpers for `swarm.mode_info.ModeInfo.measure`. Does not import torch."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Final
 
 _WARM_CALLS: Final = 2
-"""The first calls choose kernels and touch memory; one will do where it takes long."""
+"""Warmup calls select kernels and touch memory. One is enough if calls are slow."""
 
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """One figure."""
+    """One benchmark result."""
 
     name: str
     value: float
@@ -21,7 +21,7 @@ class Measured:
 
 
 def rate(call: Callable[[], object], seconds: float) -> float:
-    """Return calls a second over about so many seconds; at least one call is made."""
+    """Return calls per second, measured over about `seconds`. Makes at least one call."""
     began_s = time.perf_counter()
     for _ in range(_WARM_CALLS):
         call()

@@ -1,8 +1,8 @@
-"""The seam behind which every way of training stands. The node implements RunContext, a mode implements Mode.
+"""Interface between the node, which provides `RunContext`, and a training `Mode`.
 
-A mode is a package with a class that has these methods, a table in the run file (`protocols.run.tables`) and an entry in
-`node.modes`; docs/modes.md shows a whole one. Neither side imports the other, and nothing here loads torch. What a mode says
-of itself to the command line is a `swarm.mode_info.ModeInfo`.
+A mode is a package with a `Mode` class, a run file table (`protocols.run.tables`), an entry in
+`node.modes` and a `swarm.mode_info.ModeInfo` for the CLI. See docs/modes.md for a full example.
+Neither side imports the other, and this module does not import torch.
 """
 
 from __future__ import annotations
@@ -41,19 +41,19 @@ if TYPE_CHECKING:
 
 
 class Lifecycle(Protocol):
-    """The node's state machine, as far as a mode reports to it."""
+    """The part of the node's state machine that a mode reports to."""
 
     def needs_state(self, service: str, reason: str) -> None:
-        """Something is missing before this node can take part: it is syncing."""
+        """Report that the node is syncing: it lacks state that it needs to participate."""
         ...
 
     def has_state(self, service: str, reason: str) -> None:
-        """This node takes part fully: it is serving."""
+        """Report that the node is serving: it participates fully."""
         ...
 
 
 class CheckpointStore(Protocol):
-    """The node's checkpoints, as far as a mode uses them."""
+    """The checkpoint operations available to a mode."""
 
     @property
     def enabled(self) -> bool: ...
@@ -64,60 +64,60 @@ class CheckpointStore(Protocol):
         ...
 
     async def save_best(self) -> None:
-        """Write what has changed in `best` now. Never raises."""
+        """Write pending changes to `best` now. Never raises."""
         ...
 
     async def offer(
         self, part: Part, compute: ComputeThread, *, last: bool = False, any_version: bool = False
     ) -> None:
-        """Say that a part has reached its present version; returns when its copy is made, if one is due. Never raises.
+        """Checkpoint a part's current version if due. Returns once it is copied. Never raises.
 
         Args:
-          any_version: other nodes need not write the same ones: it is due by time alone.
-          last: the run ends with this version: it is written whatever the pace, and has been when this returns.
+          any_version: Schedule by time alone; other nodes need not save the same versions.
+          last: This is the run's final version. Always save it, and wait for the write.
         """
         ...
 
     async def offer_own(self, part: Part, compute: ComputeThread) -> None:
-        """The same for a part that no other node has, so that any version will do; returns when it is written. Never raises."""
+        """Like `offer`, at any version, for a part no other node has. Awaits the write. Never raises."""
         ...
 
     async def forget(self, part: str) -> None:
-        """Delete what is on disk of a part that this node does not hold any more. Never raises."""
+        """Delete the checkpoints of a part that this node no longer holds. Never raises."""
         ...
 
     @property
     def abandoned(self) -> Sequence[Abandoned]:
-        """The work that this node has left behind."""
+        """The states set aside by `abandon`."""
         ...
 
     async def abandon(self, part: Part, compute: ComputeThread, *, steps: int) -> Abandoned:
-        """Keep a part apart from the others, before a state that lacks `steps` of it replaces it. Never raises."""
+        """Save a part separately before a state lacking `steps` of its steps replaces it. Never raises."""
         ...
 
     async def forget_from(self, version: int) -> None:
-        """Delete the checkpoints from this version on, so that an adopted state is the newest. Never raises."""
+        """Delete checkpoints from this version on, so an adopted state is the newest. Never raises."""
         ...
 
     async def scan(self, version_max: int | None = None) -> list[Checkpoint]:
-        """Return what is on disk, newest first, the files not verified yet."""
+        """List the checkpoints on disk, newest first, without verifying their files."""
         ...
 
     async def load(
         self, checkpoint: Checkpoint, expected: Mapping[str, TensorSpec] | None
     ) -> dict[str, Tensor] | None:
-        """Verify and load one; None when it is refused, which has been told then."""
+        """Verify and load a checkpoint. If it is rejected, report that and return None."""
         ...
 
     def put_aside(self) -> str:
-        """Keep what is on disk where it is not found again, in place of what was put aside before; return where."""
+        """Move all checkpoints to a backup location, replacing any earlier backup. Return its path."""
         ...
 
 
 @formerly(wishes="options", life="lifecycle", keeper="checkpoints")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunContext:
-    """What a mode gets from the node, for as long as the node lives."""
+    """The services and settings that a node provides to its mode, valid for the node's lifetime."""
 
     run: RunSpec
     signer: Signer
@@ -130,30 +130,30 @@ class RunContext:
     """None for a public run."""
     options: NodeOptions
     founding: Callable[[], Any]
-    """`await founding()` is true when this node begins the run, false when it joins it; known after a while."""
+    """`await founding()` waits until it is known whether this node creates the run (True) or joins it."""
     folder: Path
-    """Of this run, private to this node."""
+    """This node's private directory for the run."""
     lifecycle: Lifecycle
     refuses_work: Callable[[], str | None]
-    """Why this node takes no new work just now, or None."""
+    """Returns why the node currently refuses new work, or None."""
     rng: random.Random
     checkpoints: CheckpointStore
     unix_s: Callable[[], float]
-    """Wall clock, where something must grow over this node's restarts."""
+    """Wall clock, for values that must increase across restarts."""
     is_relayed: IsRelayed = nobody_is_relayed
-    """Whether we reach a peer through others only; of ourselves, whether that is how members reach us."""
+    """Whether a peer is reachable only through a relay. For our own ID, whether this node is."""
     proven: Callable[[bytes], None] = lambda evidence: None
-    """Told of evidence that a peer has lied (`protocols.verification.evidence`): the node bans it, and tells the others."""
+    """Reports proof of cheating (`protocols.verification.evidence`). The node bans and broadcasts."""
     contributions: Ledger = field(default_factory=Ledger)
-    """Takes the work that the mode accepts from each member."""
+    """Records the work that the mode accepts from each member."""
     members_known: int = 0
-    """Other members that this node remembers from before it started."""
+    """Number of other members remembered from before this start."""
     fitting_stages: tuple[int, ...] = ()
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None
     """Waits until a stage's pretrained weights are on disk; None if all are."""
     ended: Callable[[], Awaitable[None]] = trio.sleep_forever
-    """Waits until the run is said to be over, so that a node without data can fetch the model."""
+    """Waits until the run is reported finished, so that a node without data can fetch the model."""
 
     @property
     def me(self) -> PeerID:
@@ -162,36 +162,36 @@ class RunContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """How a mode is doing: the same facts for all of them, kept at hand, so that saying them costs nothing."""
+    """Status fields common to all modes. Modes keep them up to date, so reporting is cheap."""
 
     in_run: bool = False
-    """Others count on this node."""
+    """Whether other peers rely on this node."""
     role: str = ""
-    """What it does, in a word or two: `stage 1`, `trains`, `experts`."""
+    """The node's role in a word or two: `stage 1`, `trains`, `experts`."""
     step: int | None = None
-    """Optimizer steps: of the run where peers share them, else this peer's own."""
+    """Optimizer steps completed: global if peers share steps, otherwise local."""
     steps: int | None = None
     finished: bool | None = None
-    """The model and its validation loss are final. None in a mode that is finished at its last step."""
+    """Whether the model and validation loss are final. None if the mode ends at its last step."""
     loss: float | None = None
-    """Of training, lately."""
+    """Recent training loss."""
     held_out_loss: float | None = None
     answers: Answers | None = None
-    """Of the final model, in a run on conversations."""
+    """Evaluation of the final model's answers, in a run on conversations."""
     samples_trained: int | None = None
-    """By this node since it started, in a mode whose `step` may stand still meanwhile."""
+    """Samples trained by this node since it started, for modes whose `step` may stall meanwhile."""
     samples_per_second: float | None = None
     steps_per_second: float | None = None
-    """Of the run, if the mode measures it; otherwise the time left is estimated from `step`."""
+    """The run's step rate, if measured. Otherwise the remaining time is estimated from `step`."""
     speedup: float | None = None
     """The run's throughput over this machine's alone: recently, or overall once it has finished."""
     peers: int = 0
-    """That take part, as far as this node knows, itself included."""
+    """Number of known participants, including this node."""
     waiting_for: str | None = None
     resting: bool = False
-    """No step is due, though nothing is wrong: it waits for the peers to begin with, for somebody to ask, or for a long step."""
+    """Healthy, but no step is due: waiting for the initial peers, for requests or for a long step."""
     problems: tuple[str, ...] = ()
-    """What a person should look at."""
+    """Problems that need the operator's attention."""
     diverged: bool = False
     """Training produces NaN or infinity; `problems` has the details."""
     warnings: tuple[str, ...] = ()
@@ -199,60 +199,60 @@ class Progress:
 
 
 class Mode(Protocol):
-    """One way of training, on one node. The object lives as long as the node; `run` is called again after it raised."""
+    """A training mode on one node. Lives as long as the node, which calls `run` again if it raises."""
 
     @property
     def name(self) -> str:
-        """The table in the run file, the topic in the directory, and the section in the status."""
+        """The name of the mode's run file table, DHT topic and status section."""
         ...
 
     @property
     def limits(self) -> Limits:
-        """Bounds on what is received as answers, and on what `wire` receives as far as an endpoint says nothing else."""
+        """Size limits for responses, and for requests to endpoints that do not set their own."""
         ...
 
     @property
     def batch_max(self) -> int:
-        """Tasks of one kind that the compute thread may join."""
+        """Maximum number of tasks of one kind that the compute thread may batch."""
         ...
 
     def wire(self) -> Mapping[str, Endpoint]:
-        """Name the services that peers may call. The node registers each name once and keeps it."""
+        """Return the services that peers may call. The node registers each name once, permanently."""
         ...
 
     async def run(
         self, resources: Resources, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Take part until cancelled."""
+        """Participate in the run until cancelled."""
         ...
 
     async def drain(self, deadline_s: float) -> None:
-        """Take nothing new, finish or hand over what is held, withdraw announcements. Still running meanwhile."""
+        """Refuse new work, finish or hand off the rest, withdraw announcements. `run` is still active."""
         ...
 
     def progress(self) -> Progress:
-        """Say how it goes. O(1): strangers may ask."""
+        """Return the current progress. Must be O(1), because non-members can request it."""
         ...
 
     def detail(self) -> dict[str, Any]:
-        """Return the mode's own rows of the status, plain data, for the node's owner only."""
+        """Return the mode's status section as plain data. Only the node's owner sees it."""
         ...
 
     def parts(self) -> Sequence[Part]:
-        """Return what this node holds, complete parts only."""
+        """Return the complete parts that this node holds."""
         ...
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
-        """Write the model as one safetensors file and return facts about it. Raises ExportRefusedError, OSError."""
+        """Write one safetensors file and return a summary. Raises ExportRefusedError or OSError."""
         ...
 
 
 @runtime_checkable
 class Judging(Protocol):
-    """What a mode of verified runs has besides."""
+    """Additional interface of modes that support verified runs."""
 
     def judges(self) -> Collection[PeerID]:
-        """Return the peers whose verdicts on others count, as far as this node knows."""
+        """Return the known peers whose verdicts count."""
         ...
 
 
@@ -264,7 +264,7 @@ class RemembersJudges(Protocol):
 
 
 class ExportRefusedError(Exception):
-    """There is nothing to export just now; the text says why."""
+    """The model cannot be exported right now. The message gives the reason."""
 
 
 class StageMissingError(ExportRefusedError):

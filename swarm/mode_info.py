@@ -1,4 +1,4 @@
-"""What is known of a mode without loading torch or an event loop: all that the command line needs."""
+"""Mode metadata for the CLI, usable without torch or an event loop."""
 
 from __future__ import annotations
 
@@ -16,38 +16,38 @@ from murmura.swarm.units import Unit
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions:
-    """What the volunteer wants of this node, as far as it concerns training."""
+    """The operator's training options for this node."""
 
     host: bool = True
-    """Offer to hold a part of the model for others."""
+    """Whether to host a part of the model for other peers."""
     train: bool = True
     stage: int | None = None
     data: str = ""
-    """Where the run's data is on this machine; empty takes the place that the run names."""
+    """Local path of the run's data. Empty uses the path in the run file."""
     data_folders: tuple[str, ...] | None = None
-    """Where a fetched run may name data; None for a run file of one's own, which may name any."""
+    """Directories a fetched run may read data from. None (a local run file) allows any."""
     memory_max_bytes: int | None = None
-    """What this node may take in all; None: no bound."""
+    """Total memory limit of this node. None means unlimited."""
     device: str = "auto"
     """`auto`, `cpu`, `cuda` or `cuda:1`."""
     threads: int = 1
     nice: int = 0
     begin_anew: bool = False
-    """Look at nothing that was kept of the run: it begins again."""
+    """Ignore all saved state and start the run from scratch."""
     new_epoch: bool = False
-    """Of this start alone: go on from the disks of those who are back, without a majority."""
+    """Resume from the returning peers' checkpoints without a quorum (this start only)."""
     generate_cache_bytes: int = 1 << 30
-    """For the KV caches of members' answers; 0 opts out of computing them."""
+    """KV cache budget for members' generation requests. 0 disables serving them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """What one part of a model will take."""
+    """Estimated memory use of one part of a model."""
 
     name: str
     parameters: int
     memory_bytes: int
-    """With optimizer and gradient; activations and the program itself come on top."""
+    """Includes optimizer state and gradients; excludes activations and the program itself."""
     stage: int | None = None
     device_bytes: int = 0
     host_bytes: int = 0
@@ -56,23 +56,23 @@ class Forecast:
     activation_bytes_max: int = 0
     """A node uses more than the minimum only if it has the memory."""
     trainer_bytes: int = 0
-    """What a node needs in order to train at all, whichever part it hosts."""
+    """Memory needed to train at all, regardless of which part the node hosts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StepLoad:
-    """What one step asks of equal machines."""
+    """The cost of one step on identical machines."""
 
     samples: int
-    """That are learned from in it, by all together."""
+    """Samples trained in the step, summed over all nodes."""
     sent_bytes: float = 0.0
-    """By each, while it computes."""
+    """Bytes sent per node, overlapped with computation."""
     waited_bytes: float = 0.0
-    """By each, while it does nothing else."""
+    """Bytes sent per node while computation is blocked."""
     waited_s: float = 0.0
-    """For others, besides."""
+    """Additional time spent waiting for other nodes."""
     may_skip: bool = False
-    """What the line has no time for is not sent; else the step lasts until it is."""
+    """Whether data that exceeds the bandwidth is dropped. Otherwise the step waits for it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ class Machine:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scaling:
-    """What equal machines make of a run whose work they share."""
+    """Predicted performance of a run whose work is split across identical machines."""
 
     nodes: int
     active_nodes: int
@@ -94,7 +94,7 @@ class Scaling:
     samples_per_second: float
     seconds: float
     speedup: float
-    """Over one machine, to the same loss. It is lower than the gain in throughput."""
+    """Speedup in time to the same loss over one machine. Lower than the gain in throughput."""
     local_batch: int
     round_seconds: float
     sent_bytes_per_second: float
@@ -110,28 +110,28 @@ class MethodChoice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Metric:
-    """One figure of a mode's section of the status, as Prometheus reads it: `murmura_<mode>_<name>`."""
+    """A value from a mode's status section, exported to Prometheus as `murmura_<mode>_<name>`."""
 
     key: str
-    """In the section. A list becomes one sample for each item; None and what is missing become none."""
+    """Key in the section. A list yields one sample per item; None or a missing key yields none."""
     help: str
     name: str = ""
-    """Empty: the key. Without the suffix `_total`, which counters get."""
+    """Defaults to `key`. Omit the `_total` suffix, which is added to counters."""
     counts: bool = False
-    """It only grows while the mode runs: a counter. Else a gauge."""
+    """True for a counter, which only increases while the mode runs; False for a gauge."""
     unit: Unit = Unit.NUMBER
-    """Of the value in the section; the metric's is the base unit that belongs to it."""
+    """Unit of the value in the section. The metric uses the corresponding base unit."""
     label: tuple[str, str] = ("", "")
-    """Name and value of a label; of a list the name alone, and the value is the item's index."""
+    """Label name and value. For a list, give only the name; the value is the item's index."""
 
     @property
     def full_name(self) -> str:
-        """The name of the family, without the mode's prefix."""
+        """The metric family name, without the mode's prefix."""
         return self.name or self.key
 
 
 MERGED: Final = {"merged": "in a LoRA run: write the whole model with the adapters merged into it"}
-"""An option of `murmura export`, for modes that train such."""
+"""The `murmura export` option of modes that train LoRA adapters."""
 EXPORT_OPTIONS: Final = {
     **MERGED,
     "best": "write the model with the lowest validation loss",
@@ -146,14 +146,11 @@ the quantized ones that they were trained with.
 
 
 def merge_of(options: Mapping[str, Any]) -> Merge:
-    """Read the export option `merged`."""
     return "original" if options.get("merged") == "original" else bool(options.get("merged"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportOptions:
-    """The form in which a model is written."""
-
     merge: Merge = False
     dtype: str = ""
     """One of `EXPORT_DTYPES`, or empty for the run's default."""
@@ -166,46 +163,52 @@ class ExportOptions:
 
 AS_TRAINED: Final = ExportOptions()
 UnusedSettings: TypeAlias = Iterator[tuple[str, tuple[str, ...], str]]
-"""Each is a table, some of its keys, and the circumstance in which they are not used."""
+"""Yields a table, some of its keys, and the condition under which they are unused."""
 
 
 @formerly(check_wishes="check_node_options")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModeInfo:
-    """What the command line and the node know of a mode before, or without, loading torch."""
+    """Describes a mode to the CLI and the node without importing torch.
+
+    Hooks of type `str` are import paths of the form `package.module:function`.
+    """
 
     name: str
     summary: str
     build: str
-    """`package.module:function`, imported once the run is known; called with a RunContext, returns a Mode."""
+    """Hook, imported once the run is known: (RunContext) -> Mode."""
     shown: tuple[str, ...] = ()
-    """Keys of the mode's section in `status --json` that a person looks for first."""
+    """The most important keys of the mode's section in `status --json`."""
     measure: str = ""
-    """`package.module:function`, which loads torch: (run, where the data is, seconds) -> Iterator[swarm.measuring.Measured]."""
+    """Hook that imports torch: (run, data path, seconds) -> Iterator[swarm.measuring.Measured]."""
     takes_device: bool = False
-    """It can compute on a GPU, and `measure` takes the volunteer's `device` by that name. Else it uses the processor."""
+    """Whether the mode supports GPUs and `measure` takes a `device` keyword. Otherwise CPU only."""
     metrics: tuple[Metric, ...] = ()
-    """Figures of its section that are worth a curve, besides those that all modes have."""
+    """Mode-specific metrics, in addition to those common to all modes."""
     check_node_options: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None
-    """Raises ValueError if the run does not allow the options, and DataError if it needs a missing plug-in."""
+    """Raises ValueError if the run forbids the options, or DataError if a plug-in is missing."""
     check_data: Callable[[RunSpec, str], str] = lambda run, path: "nothing to read"
-    """Reads the run's data, from `path` if given, and says what was found. Raises swarm.data.errors.DataError."""
+    """Reads and describes the run's data, from `path` if given. Raises swarm.data.errors.DataError."""
     forecast: Callable[[RunSpec], tuple[Forecast, ...]] = lambda run: ()
-    """What each part that a node may hold will take; () where nobody can tell without building it."""
+    """Estimates the memory of each part a node may hold; () if that requires building the model."""
     load: Callable[[RunSpec, int], StepLoad] | None = None
-    """What a step asks of so many nodes: `murmura plan` compares modes by it, and `measure` then names a sample's whole way."""
+    """Step cost on N nodes, by which `murmura plan` compares modes. If set, `measure` must report
+    the throughput of a sample's full pass.
+    """
     shares_work: Callable[[RunSpec], bool] = lambda run: False
     """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""
     stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"
     """How members' work relates to the run's steps, which bounds their contributions."""
     same_lineage: str = ""
-    """`package.module:function`, async: (caller, peers, status section, role) -> the peers whose reports of contributions
-    describe this node's model. Empty: those of all members do."""
+    """Async hook: (caller, peers, status section, role) -> the peers whose contribution reports
+    describe this node's model. Empty means all members.
+    """
     scaling: Callable[[RunSpec, int, Machine], Scaling] | None = None
     best_method: Callable[[RunSpec, int, Machine], MethodChoice] | None = None
     """Chooses the built-in outer method for this many machines."""
     nodes_to_start: Callable[[RunSpec], int] = lambda run: 1
-    """With how many nodes training begins."""
+    """Number of nodes required to start training."""
     stages: Callable[[RunSpec], int] = lambda run: 0
     """The stages that must all be online to train a step; 0 if a node can train alone."""
     round_steps_max: Callable[[RunSpec], int] = lambda run: 1
@@ -213,27 +216,30 @@ class ModeInfo:
     unused_settings: Callable[[RunSpec], UnusedSettings] = lambda run: iter(())
     """The keys that the run's other settings leave without effect."""
     last_members: Callable[[Path], frozenset[PeerID]] = lambda folder: frozenset()
-    """With whom this node was in the run when it last left it, from what the mode keeps in the run's folder."""
+    """Reads from the run directory who the members were when this node last left the run."""
     waits_for: Callable[[Mapping[str, Any]], str] = lambda section: ""
-    """What a draining node waits for, from its section of the status; empty when for nothing that others decide."""
+    """Describes from the status section what a draining node awaits from other peers; empty if nothing."""
     name_in_model: str = ""
-    """module:function of (part, name): what a parameter of a part is called in the whole model; empty: as in the part."""
+    """Hook: (part, name) -> the parameter's name in the full model. Empty keeps names unchanged."""
     build_exported: str = ""
-    """`package.module:function`, which loads torch: (metadata, tensors) -> nn.Module, of a file that the mode has exported and
-    that has its settings under the mode's name. Raises swarm.state.export.ExportError. Empty: it is the run's model as it is."""
+    """Hook that imports torch: (metadata, tensors) -> nn.Module, for an export with settings under the
+    mode's name. Raises swarm.export.single_file.ExportError. Empty uses the run's model as is.
+    """
     checkpoint_parts: Callable[[RunSpec], tuple[str, ...]] = lambda run: ()
-    """The parts of a whole checkpoint, which `[start]` can name; () in a mode that does not know it."""
+    """The parts of a full checkpoint, which `[start]` can refer to; () if the mode has no support."""
     history_files: tuple[str, ...] = ()
-    """Patterns in the run's folder, besides checkpoints, that an amendment makes obsolete."""
+    """Patterns of files in the run directory, besides checkpoints, that an amendment invalidates."""
     is_whole: Callable[[str, bytes], bool] = lambda part, note: False
-    """Whether a checkpoint, by its part's name and its note, is the best model that there is, all of it."""
+    """Whether a checkpoint, given its part name and note, is the complete, best available model."""
     stored_model: str = ""
-    """`package.module:function`, which loads torch: (run, checkpoints) -> swarm.state.stored_model.StoredModel. For a mode
-    whose parts count separate steps; by default a model is all `checkpoint_parts` at one step."""
+    """Hook that imports torch: (run, checkpoints) -> swarm.export.stored_model.StoredModel. For modes
+    whose parts count steps separately; by default a model is all `checkpoint_parts` at one step.
+    """
     check_start: str = ""
-    """`package.module:function`, which loads torch: (run, checkpoints) -> None. Raises ValueError, with a sentence, when
-    the run cannot begin from these files."""
+    """Hook that imports torch: (run, checkpoints) -> None. Raises ValueError with a user-facing
+    message if the run cannot start from these files.
+    """
     options: Mapping[str, str] = field(default_factory=dict)
-    """What `murmura export` takes in this mode besides a path: name -> help."""
+    """The mode's `murmura export` options other than the path: name -> help."""
     check_export: str = ""
-    """`module:function` that checks (run, parameters) before an offline export. Raises ExportError."""
+    """Hook that checks (run, parameters) before an offline export. Raises ExportError."""

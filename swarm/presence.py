@@ -1,4 +1,4 @@
-"""Who takes part, by the directory: say that we do, and find those that do."""
+"""Peer discovery through the DHT: announces this node and finds the other participants."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from murmura.protocols.ports import Directory, DirectoryRecord, Host
 from murmura.protocols.records import run_key
 
 ANNOUNCED_S: Final = 180.0
-"""How long a peer that crashed is still named to those who come in; they ask several."""
+"""How long joining peers may still find a crashed peer's record. They contact several peers."""
 LOOK_UP_FIRST_S: Final = 0.5
 LOOK_UP_EVERY_S: Final = 10.0
 
 
 class Presence:
-    """Announces us under the mode's topic while `value` is set, and looks up others while `searching`.
+    """Announces us under the mode's topic while `value` is set; looks up peers while `searching`.
 
     Args:
-      found: told of everybody in the directory, and of connected peers, ourselves left out.
-      records: told of the records themselves, for modes whose records say something.
+      found: Called with the peers in the DHT and the connected peers, excluding this node.
+      records: Called with the raw records, for modes whose records carry data.
     """
 
     def __init__(
@@ -46,29 +46,29 @@ class Presence:
         self._hurry = trio.Event()
 
     def announce(self, value: bytes | None) -> None:
-        """Say this of ourselves from now on; None says that we left."""
+        """Set the value to announce. None announces that we left."""
         if value != self._value:
             self._value = value
             self._wake()
 
     def look_now(self) -> None:
-        """Somebody wrote whom the directory has not named yet: look again soon."""
+        """Schedule an early lookup, after a message from a peer not yet found in the DHT."""
         self._hurry.set()
 
     def search(self, *, searching: bool) -> None:
-        """Look others up, or stop looking. Quick at first, when seconds count, then every ten seconds."""
+        """Start or stop lookups. They are frequent at first for a fast start, then every ten seconds."""
         if searching != self._searching:
             self._searching = searching
             self._wake()
 
     async def run(self) -> None:
-        """Announce and look up until cancelled. The directory renews an announcement by itself."""
+        """Announce and look up until cancelled. The DHT renews announcements automatically."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_announced)
             nursery.start_soon(self._keep_looking)
 
     async def withdraw(self) -> None:
-        """Say that we left, now; best effort."""
+        """Announce immediately that we left (best effort)."""
         await self._directory.withdraw(self._key)
 
     def _wake(self) -> None:

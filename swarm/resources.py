@@ -1,4 +1,4 @@
-"""What a mode works with while it runs: a caller, the compute thread, and a thread for codecs and hashes."""
+"""A running mode's resources: an RPC caller, the compute thread and a codec and hashing thread."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ _CODEC_QUEUE: Final = 1024
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """Opened anew each time a mode is started."""
+    """Recreated each time a mode starts."""
 
     caller: Caller
     compute: ComputeThread
     codec: ComputeThread
     more: list[ComputeThread] = field(default_factory=list)
-    """Threads that a mode has started besides, so that one that hangs is seen."""
+    """Additional threads started by the mode, listed so that hangs are detected."""
 
     @property
     def threads(self) -> tuple[ComputeThread, ...]:
@@ -42,7 +42,7 @@ class Resources:
 
     @property
     def task_seconds(self) -> float:
-        """How long the longest of what the threads are at has taken so far."""
+        """Elapsed time of the longest-running current task on any thread."""
         return max(thread.task_seconds for thread in self.threads)
 
 
@@ -62,13 +62,13 @@ async def open_resources(
     device: str = "cpu",
     spare_bytes: int = 0,
 ) -> AsyncIterator[Resources]:
-    """Start the threads and the caller, and end them with the block.
+    """Start the threads and the caller, and stop them on exit.
 
     Args:
-      limits: of answers to our calls.
-      batch_max: tasks of one kind that the compute thread may join.
-      device: that the volunteer wants, see `swarm.hosting.device`.
-      spare_bytes: memory that the compute thread may use to save work.
+      limits: Size limits for responses to our calls.
+      batch_max: Maximum number of tasks of one kind that the compute thread may batch.
+      device: The requested device; see `swarm.hosting.device`.
+      spare_bytes: Memory that the compute thread may use to save work.
     """
     async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
         compute = await stack.enter_async_context(

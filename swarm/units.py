@@ -1,4 +1,4 @@
-"""What figures count in. A figure's unit is named once, where it is declared; page, metrics and dashboard follow from it."""
+"""Units of metrics. Each metric declares one, used by the status page, Prometheus and Grafana."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from enum import Enum
 
 
 class Unit(Enum):
-    """Of a figure as the status has it. The status is for people, Prometheus wants base units: seconds, bytes, 0 to 1."""
+    """Unit of a human-readable status value. Prometheus needs base units: seconds, bytes, 0 to 1."""
 
     symbol: str
-    """After the number, on the page."""
+    """Shown after the value on the status page."""
     scale: float
-    """What a value is multiplied with, to be in the base unit."""
+    """Factor that converts a value to the base unit."""
     suffix: str
-    """Of the metric's name."""
+    """Suffix of the metric name."""
     panel: str
-    """What Grafana calls the base unit."""
+    """Grafana's name for the base unit."""
 
     NUMBER = ("", 1.0, "", "short")
     PERCENT = ("%", 0.01, "", "percentunit")

@@ -1,1 +1,1 @@
-"""The shell of mode `gossip`: tensors and the network for the core in protocols.gossip."""
+"""I/O shell of the `gossip` mode: tensors and networking for the core in `protocols.gossip`."""

@@ -1,17 +1,17 @@
-"""Averaging of flat models with variance correction (arXiv:2404.04616), with defences against liars among neighbours.
+"""Variance-corrected averaging of flat models (arXiv:2404.04616), robust to Byzantine neighbours.
 
-Averaging k unrelated models divides the variance of each tensor by k, and signals fade layer by layer. So after
-averaging each tensor is scaled around its mean until it has its variance again: median or mean of the received ones.
+Averaging k unrelated models divides each tensor's variance by k, so signals fade layer by layer.
+Each averaged tensor is therefore rescaled around its mean to the median or mean received variance.
 
-Where this differs from the authors' code, on purpose:
-- Their eps of 1e-4 is as large as a layer's variance (4,096 wide: 2.4e-4), and corrects it only half. Ours is 1e-12 of
-  it, and a tensor without spread (zero biases, norm weights of one) is left alone.
-- Their own variance is read after the model was mixed. Ours is read first.
-- Their mean of received variances is what one liar likes it to be. The default is the median.
+Intentional differences from the authors' code:
+- Their eps of 1e-4 is comparable to a layer's variance (2.4e-4 at width 4,096) and halves the
+  correction. Ours is 1e-12 of the variance, and constant tensors (zero biases, unit norms) are skipped.
+- They read the local variance after mixing. We read it before.
+- One Byzantine peer can control their mean of received variances. We default to the median.
 
-Passes over memory for k models of n numbers: two over each received model when it arrives (`moments`), two more when it
-is averaged (distance, sum), five over our own. torch.var_mean is not used: it took 19 ms where the two passes take 2
-(4 M float32, one core).
+Memory passes: two over each received model on arrival (`moments`), two more when averaging (distance,
+sum), and five over the local model. torch.var_mean is avoided: it took 19 ms against 2 ms for the
+two passes (4M float32, one core).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Moments:
 
 @dataclass(frozen=True, slots=True)
 class Averaging:
-    """What one averaging did."""
+    """The result of one averaging step."""
 
     refused: tuple[int, ...]
     """Rows of `received` left out for their variance."""

@@ -1,4 +1,4 @@
-"""What is known of the mode `gossip` without torch."""
+"""Torch-free metadata of the `gossip` mode."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a batch asks of peers that push their models to neighbours. No torch here."""
+"""Torch-free estimate of the per-batch cost for peers that push their models to neighbours."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The tensors behind the core's handles: our model, its newest snapshots, and what neighbours sent.
+"""The tensors behind the core's handles: the local model, its newest snapshots and received models.
 
-Everything that touches a tensor runs on the compute thread, or on the codec thread where it is a received one's.
+Tensor operations run on the compute thread, or on the codec thread for received tensors.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Received:
 
 
 class Models:
-    """The store. Its methods that compute are called on the thread they name."""
+    """The tensor store. Each method that computes documents the thread it must run on."""
 
     def __init__(self, learner: LocalModel, spec: GossipSpec) -> None:
         self.learner = learner

@@ -1,7 +1,7 @@
-"""One gossip peer on the wire: feeds the core, and does what it decides. Nothing here decides.
+"""I/O shell of a gossip peer: feeds events to the core and performs its effects.
 
-neighbours' pushes --> codec thread (moments) --> Gossip --effects--> compute thread (batches, averages)
-                                                         --effects--> pushes to neighbours
+neighbours' pushes --> codec thread (moments) --> Gossip --> compute thread (batches, averages)
+                                                         --> pushes to neighbours
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ _MEASURED_BYTES_PER_S: Final = 100e6
 
 @dataclass(slots=True, kw_only=True)
 class GossipHooks(Hooks):
-    """What the mode around a peer wants to hear of besides."""
+    """Callbacks from the peer to its mode."""
 
     trained: Callable[[TrainedBatch, Evaluation | None], None]
     averaged: Callable[[Averaging], None]
@@ -119,11 +119,7 @@ class GossipHooks(Hooks):
 
 
 class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
-    """The shell of `protocols.gossip.gossip`.
-
-    Args:
-      epoch, joins, averages, has_data: see `Gossip`.
-    """
+    """I/O shell of `protocols.gossip.gossip`. See `Gossip` for epoch, joins, averages and has_data."""
 
     SERVICE = GOSSIP_SERVICE
     encode = staticmethod(encode_message)

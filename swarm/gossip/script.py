@@ -1,4 +1,4 @@
-"""Gossip for a model that somebody's own script trains, see `swarm.script.thread`."""
+"""Gossip for a model trained by a user's script; see `swarm.script.thread`."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from murmura.swarm.whole_model.script import ScriptMode
 
 
 class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):
-    """A gossip run whose model a script trains."""
-
     def _model_of(self, learner: AttachedLearner) -> Models:
         return Models(learner, self._spec)
 

@@ -1,4 +1,4 @@
-"""A gossip run that goes on from one peer's model in another gossip run: whether the file fits."""
+"""Validates the file when a gossip run starts from one peer's model of another gossip run."""
 
 from __future__ import annotations
 

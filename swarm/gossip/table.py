@@ -1,6 +1,6 @@
-"""Where the tensors of a model lie in its flat vector, and how that is cut in the parts that are pushed in turn. No torch.
+"""Torch-free layout of a model's flat vector, and its split into parts that are pushed in turn.
 
-Only parameters are in the vector: norm statistics are buffers, and are neither averaged nor corrected.
+The vector holds only parameters. Norm statistics are buffers, and are not averaged or corrected.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from murmura.protocols.gossip.pushes import ModelLayout
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """One tensor's place in a flat vector."""
+    """One tensor's position in a flat vector."""
 
     name: str
     shape: tuple[int, ...]

@@ -1,1 +1,1 @@
-"""Verified rounds on the wire: what members have signed, what they have sent, and whether it is what they should have computed."""
+"""Runtime of verified rounds: checks members' signed submissions by recomputing them."""

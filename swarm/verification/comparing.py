@@ -1,4 +1,4 @@
-"""Whether a member has computed what it has handed in and summed: recomputed, and compared with what it had signed."""
+"""Recomputes a member's submission and partial sums, and compares them with what it signed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class _Inquiry:
     kept: Kept
     check: Check
     vectors: dict[PeerID, Tensor | None] = field(default_factory=dict)
-    """Recomputed, by member."""
+    """Recomputed vectors, by member."""
     failed: set[PeerID] = field(default_factory=set)
     """Holders that are not asked again."""
     missing: Outcome = "unclear"
@@ -47,11 +47,7 @@ class _Inquiry:
 
 
 class Comparing:
-    """One peer's, for all exchanges.
-
-    Args:
-      recompute: see `swarm.verification.verifier.Verifier`.
-    """
+    """Runs one peer's checks for all exchanges. See `verifier.Verifier` for `recompute`."""
 
     def __init__(
         self,
@@ -66,7 +62,7 @@ class Comparing:
         self._recompute = recompute
 
     async def outcome(self, kept: Kept, check: Check) -> tuple[Outcome, int]:
-        """Say whether a member has computed what it has handed in and summed, and where not."""
+        """Return whether a member's submission and sums are correct, and where they are not."""
         inquiry, count = _Inquiry(kept, check), len(kept.owned)
         # Sums come first: they need no recomputation, so their inputs are requested early.
         chunks = [*(count + chunk for chunk in kept.chunks_of(inquiry.member)), *range(count)]
@@ -138,7 +134,7 @@ class Comparing:
         return found
 
     async def _find(self, inquiry: _Inquiry, peer: PeerID, chunk: int) -> WireTensor | None:
-        """Return a chunk as a member submitted it: from here, the accuser, its sender or its owner."""
+        """Fetch a submitted chunk from local storage, the accuser, its sender or its owner."""
         kept, check = inquiry.kept, inquiry.check
         if (found := kept.submitted(peer, chunk)) is not None:
             return found

@@ -1,4 +1,4 @@
-"""What a member keeps of one exchange until nobody asks about it any more."""
+"""The data a member retains from one exchange until it can no longer be audited."""
 
 from __future__ import annotations
 
@@ -19,53 +19,52 @@ from murmura.swarm.tensors.wire import bytes_of, from_wire, to_wire
 
 HASH_BYTES: Final = 32
 SUM_TOLERANCE: Final = 1e-4
-"""By how much two machines differ in a clipped mean, relative to the vectors in it."""
+"""Allowed difference between machines in a clipped mean, relative to the input vectors."""
 TOLERANCE: Final = 1e-4
-"""Work within this distance is right: for up to ten local steps, relative to the whole vector."""
+"""Allowed error for up to ten local steps, relative to the whole vector."""
 STEPS_WITHIN: Final = 10
 DOUBT: Final = 10.0
-"""Times the tolerance: work is wrong only beyond this, and in between nobody gives a verdict.
-CPUs with different instruction sets differed by up to 3.6e-4 on SmolLM2 with LoRA."""
+"""Work is wrong only beyond this multiple of the tolerance. In between there is no verdict.
+CPUs with different instruction sets differed by up to 3.6e-4 on SmolLM2 with LoRA.
+"""
 
 
 @dataclass(slots=True)
 class Kept:
-    """One exchange."""
-
     me: PeerID
     members: tuple[PeerID, ...]
     owned: Sequence[tuple[PeerID, slice]]
-    """Each chunk of the vector, with who has summed it."""
+    """Each chunk of the vector, with the peer that reduced it."""
     base: bytes
-    """Name of the state that all members began with."""
+    """Name of the state that all members started from."""
     own: Committed
     secret: bytes
     table: bytes
     """Hashes of our own chunks."""
     vector: Tensor
-    """(n,) float32, what we have handed in."""
+    """The vector we submitted: (n,) float32."""
     said: Sequence[float]
-    """Weights of the members, by their word."""
+    """The weights that members claimed."""
     weights: Sequence[float]
-    """What their numbers count."""
+    """The weights actually applied to their vectors."""
     steps_min: float = 0.0
-    """Local steps that a member has to hand in."""
+    """Minimum number of local steps in a submission."""
     mean: Tensor | None = None
     """(n,) float32, once it is agreed on."""
     sums: list[Summed] = field(default_factory=list)
-    """What members have signed of their parts of the mean."""
+    """Members' signed statements about their parts of the mean."""
     committed: dict[PeerID, Committed] = field(default_factory=dict)
     tables: dict[PeerID, bytes] = field(default_factory=dict)
     settled: trio.Event = field(default_factory=trio.Event)
-    """All have committed, or one has to what cannot be."""
+    """Set once all members have committed, or one has made an invalid commitment."""
     refused: PeerID | None = None
-    """Who has."""
+    """The member that made an invalid commitment."""
     received: dict[tuple[PeerID, int], WireTensor] = field(default_factory=dict)
-    """Chunks as members have handed them in, by member and chunk."""
+    """Chunks as submitted, by member and chunk index."""
     last: bool = False
-    """The run ends with it."""
+    """Whether this is the run's last exchange."""
     age: int = 0
-    """Rounds that have begun since."""
+    """Number of rounds started since this exchange."""
 
     def commit(self, peer: PeerID, committed: Committed, table: bytes) -> None:
         self.committed[peer] = committed
@@ -74,7 +73,7 @@ class Kept:
             self.settled.set()
 
     def refuse(self, peer: PeerID) -> None:
-        """A member has committed to what cannot be: there is no exchange with it."""
+        """Record an invalid commitment. The exchange cannot proceed with that member."""
         if peer in self.missing():
             self.refused = peer
             self.settled.set()
@@ -86,14 +85,14 @@ class Kept:
         return self.tables[peer][chunk * HASH_BYTES : (chunk + 1) * HASH_BYTES]
 
     def others(self, peer: PeerID, vector: Tensor, chunks: Sequence[int]) -> Iterator[int]:
-        """Yield the chunks (of those asked for) in which a peer has not handed in these very bytes. On a codec thread."""
+        """Yield the requested chunks where a peer's submission is not these bytes. Codec thread only."""
         for chunk in chunks:
             found = hashlib.sha256(bytes_of(vector[self.owned[chunk][1]])).digest()
             if found != self.hash_of(peer, chunk):
                 yield chunk
 
     def submitted(self, peer: PeerID, chunk: int) -> WireTensor | None:
-        """Return a chunk as a member has handed it in, if it was we, or if it was sent to us."""
+        """Return a chunk as a member submitted it, if we sent or received it."""
         if peer == self.me:
             return to_wire(self.vector[self.owned[chunk][1]])
         return self.received.get((peer, chunk))
@@ -103,11 +102,11 @@ class Kept:
         return [chunk for chunk, (peer, _) in enumerate(self.owned) if peer == owner]
 
     def used(self) -> list[PeerID]:
-        """Return the members whose numbers count."""
+        """Return the members whose vectors count toward the mean."""
         return [peer for peer, weight in zip(self.members, self.weights, strict=True) if weight]
 
     def is_summed_wrongly(self, chunk: int, submitted: Sequence[Tensor], *, within: float) -> bool:
-        """Tell whether the mean of a chunk is another one than that of what `used` members handed in. On a codec thread."""
+        """Return whether a chunk's mean differs from that of the `used` submissions. Codec thread only."""
         assert self.mean is not None
         found = self.mean[self.owned[chunk][1]]
         true = torch.empty_like(found)
@@ -119,7 +118,7 @@ class Kept:
         return not float((found - true).norm()) <= within * usual
 
     def differs(self, chunk: int, submitted: WireTensor, vector: Tensor, *, within: float) -> bool:
-        """Tell whether a chunk is farther from the true vector than machines are apart. On a codec thread."""
+        """Return whether a chunk deviates from the true vector beyond tolerance. Codec thread only."""
         true = vector[self.owned[chunk][1]].to(torch.float64)
         away = (from_wire(submitted).to(torch.float64) - true).norm()
         return not float(away) <= within * float(vector.norm())

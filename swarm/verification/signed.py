@@ -1,4 +1,4 @@
-"""Where this node notes what it signs, before it does: signed anew after a restart, it would have lied by its own signature."""
+"""Write-ahead log of signed exchanges. Signing one again after a restart would be equivocation."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from typing import Final
 
 _NAME_BYTES: Final = 32
 _KEPT_BYTES: Final = 1 << 20
-"""Of the newest names: some 30,000 exchanges."""
+"""Size of the newest names to retain: about 30,000 exchanges."""
 
 
 class SignedPlaces:
-    """Names of exchanges in a file that only grows."""
+    """An append-only file of exchange names."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._known: set[bytes] | None = None
 
     def note(self, place: bytes) -> bool:
-        """Note an exchange that we are about to commit to; False when we have done so before. Raises OSError. Waits for the disk."""
+        """Durably log an exchange before committing to it. False if already logged. Raises OSError."""
         if self._known is None:
             self._known = self._read()
         if place in self._known:
@@ -32,7 +32,7 @@ class SignedPlaces:
         return True
 
     def _read(self) -> set[bytes]:
-        """Return the newest names. What a torn write has left at the end is cut off: its exchange was not signed."""
+        """Return the newest names. A torn final write is truncated; its exchange was never signed."""
         try:
             raw = self._path.read_bytes()
         except FileNotFoundError:

@@ -1,6 +1,6 @@
-"""One member of verified rounds on the wire: feeds the core, keeps what may be asked for, and recomputes. Nothing here decides.
+"""I/O shell for verified rounds: feeds the core, retains audit data and recomputes work.
 
-an exchange --commit, take, agreed--> what is kept --> Audit --effects--> casts, recomputing, evidence
+exchange --commit, take, agreed--> Kept --> Audit --effects--> casts, recomputation, evidence
 """
 
 from __future__ import annotations
@@ -58,28 +58,28 @@ from murmura.swarm.verification.signed import SignedPlaces
 log = logging.getLogger(__name__)
 
 MEMBERS_MIN: Final = 3
-"""Of two nobody can say who lies."""
+"""With two members it is impossible to tell which one is Byzantine."""
 _NOT_BEGUN_S: Final = 15.0
-"""How long a member's commitment waits for an exchange that has not begun here."""
+"""How long a member's commitment waits for its exchange to start on this node."""
 _COMMIT_SHARE: Final = 0.3
-"""Of an exchange's time, for all to have signed."""
+"""Fraction of an exchange's timeout allowed for all members to sign."""
 
 
 class Verifier:
-    """Implements swarm.averaging.notary.Notary.
+    """Implements `swarm.averaging.commitments.Committer`.
 
     Args:
-      signed: a file of this run's, that outlives the node.
-      submitted: returns the name of the state that our vector began with, and the local steps that are in it.
-      recompute: returns what a peer hands in after so many steps from a state of this name; None when that is not here any more.
-      steps_min: returns how many local steps a member has to hand in with a vector of this version: else its place in the run
-        would cost a newcomer nothing.
-      steps_max: that it may hand in at once.
-      proven: told of evidence, as bytes.
-      used: returns what the work of these members counts, given what they say of it.
-      judges: returns the peers of the run whose verdicts count, as far as is known.
-      young: tells whether nobody is known for its work yet.
-      is_last: tells whether the run ends with the round of this version.
+      signed: This run's log of signed exchanges, which survives restarts.
+      submitted: Returns the name of our vector's base state and its number of local steps.
+      recompute: Returns a peer's submission after N steps from a named state, or None if that is gone.
+      steps_min: Returns the local steps required in a vector of this version. Without a minimum,
+        membership would cost a joining peer nothing.
+      steps_max: Maximum number of local steps in one submission.
+      proven: Called with serialized evidence.
+      used: Returns the weights to apply to these members' work, given their claims.
+      judges: Returns the known peers whose verdicts count.
+      young: Returns whether no peer has a record of work yet.
+      is_last: Returns whether the round of this version is the run's last.
     """
 
     def __init__(
@@ -203,7 +203,7 @@ class Verifier:
         self._driver.feed(RoundEntered(trio.current_time()))
 
     async def _note(self, place: bytes) -> None:
-        """Have it on the disk that we commit to this exchange. Raises NotCommittedError, naming ourselves."""
+        """Log to disk that we commit to this exchange. Raises NotCommittedError naming this node."""
         me = self._signer.peer_id
         try:
             is_new = await trio.to_thread.run_sync(self._signed.note, place)
@@ -247,7 +247,7 @@ class Verifier:
         return kept
 
     def _drop_unagreed(self, round_id: bytes) -> None:
-        """Exchanges of earlier rounds that do not count by now never will."""
+        """Drop the exchanges of earlier rounds that were not agreed on; they never will be."""
         self._kept = {
             place: kept
             for place, kept in self._kept.items()
@@ -255,7 +255,7 @@ class Verifier:
         }
 
     async def _trade(self, kept: Kept, peer: PeerID, deadline_s: float) -> None:
-        """Give a member our commitment, and take its own."""
+        """Exchange commitments with a member."""
         try:
             answer = await self._caller.call(
                 peer, VERIFICATION_SERVICE, encode_message(kept.own), (_wire(kept.table),),
@@ -276,7 +276,7 @@ class Verifier:
     def _take_commitment(
         self, kept: Kept, peer: PeerID, committed: Committed, tensors: Sequence[WireTensor]
     ) -> None:
-        """Check what a member has signed. Raises RemoteProtocolError."""
+        """Validate a member's signed commitment. Raises RemoteProtocolError."""
         ours, theirs = kept.own.commitment, committed.commitment
         if peer not in kept.members or (theirs.place, theirs.group) != (ours.place, ours.group):
             raise RemoteProtocolError("commits to another exchange")
@@ -361,7 +361,7 @@ class Verifier:
     # --- what others ask ---
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call, or take one cast, of the service `verification`."""
+        """Handle one call or cast to the `verification` service."""
         message = decode_message_untrusted(incoming.message)
         match message:
             case Committed(commitment):
@@ -375,7 +375,7 @@ class Verifier:
                 return Answer()
 
     async def _kept_soon(self, place: bytes) -> Kept:
-        """Return an exchange; it may begin here a little later than there. Raises Refusal."""
+        """Return an exchange, waiting briefly if it has not started here yet. Raises Refusal."""
         with trio.move_on_after(_NOT_BEGUN_S):
             while place not in self._kept:
                 await self._begun.wait()
