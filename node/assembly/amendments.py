@@ -48,7 +48,7 @@ _LIMITS: Final = Limits(header_bytes_max=BYTES_MAX + (128 << 10), body_bytes_max
 
 
 class Amendments:
-    """Needs the run to be known. It also hears peers that are refused, which may have a newer chain."""
+    """Requires a known run. Also talks to refused peers, which may have a newer chain."""
 
     name = SERVICE
 
@@ -123,7 +123,7 @@ class Amendments:
         return self._disk_problem or self._files.problem
 
     def reload(self) -> None:
-        """Take the amendment that a command has stored. Raises NodeError."""
+        """Load the amendment that a command has stored. Raises NodeError."""
         self._feed(Amended(trio.current_time(), self._store.newest()))
 
     async def _answer(self, incoming: Incoming) -> Answer:

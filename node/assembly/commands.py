@@ -1,4 +1,4 @@
-"""The daemon's side of each command: a table, name -> handler. `murmura COMMAND` is one call of one of these."""
+"""The daemon's command handlers, by name. Each `murmura COMMAND` calls one of them."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class _Commands:
         return {"schema_version": SCHEMA_VERSION, **history_of(self._node)}
 
     async def peers(self, params: Params) -> dict[str, Any]:
-        """List connected peers with what the services know of them."""
+        """List the connected peers with each service's information on them."""
         node = self._node
         faults = node.guard.faults()
         described = _descriptions(node)
@@ -132,7 +132,7 @@ class _Commands:
         return {"deadline_seconds": float(deadline_s)}
 
     async def ended(self, params: Params) -> dict[str, Any]:
-        """Answer once this node has let go of everything, with what it held and could not write, and why."""
+        """Respond after the drain, with any state that could not be saved and the reason."""
         await self._node.released.wait()
         return {"schema_version": SCHEMA_VERSION, "lost": dict(self._node.checkpoints.lost)}
 
@@ -181,7 +181,7 @@ class _Commands:
         )
 
     async def bans(self, params: Params) -> dict[str, Any]:
-        """List who is not heard, why, and until when."""
+        """List the banned peers with reason and expiry."""
         return {
             "schema_version": SCHEMA_VERSION,
             "bans": [
@@ -220,7 +220,7 @@ class _Commands:
         }
 
     async def guests(self, params: Params) -> dict[str, Any]:
-        """List who may take part in a run that is for certain people, and who would like to."""
+        """List the allowlisted peers and those requesting admission."""
         node = self._node
         owner = node.allowlist.owner
         return {
@@ -253,7 +253,7 @@ class _Commands:
         return {}
 
     async def survey(self, params: Params) -> dict[str, Any]:
-        """Return where this node and the members are, as msgpack in hexadecimal."""
+        """Return the positions of this node and the members, as hex-encoded msgpack."""
         survey = await self._amendments.surveying.survey()
         return {"survey": msgpack.packb(encode(survey)).hex()}
 
@@ -267,7 +267,7 @@ class _Commands:
         return {"peer_id": str(peer), "name": self._node.names.get(peer)}
 
     async def _peer(self, params: Params) -> PeerID:
-        """Return who is meant: by its whole id, or by the name or the last characters that a status shows."""
+        """Resolve a peer from its full ID, or from the name or ID suffix shown in the status."""
         text = str(params.get("peer", ""))
         unheard = [ban.peer for ban in self._node.banning.live()]
         unheard += [*self._node.allowlist.knocking, *self._node.allowlist.peers]
@@ -290,7 +290,7 @@ class _Commands:
 
 
 def _descriptions(node: Node) -> dict[str, dict[str, Any]]:
-    """Merge what services say of peers: each may list `members` in its status, with `peer_id` and more."""
+    """Merge the `members` lists of the services' statuses by `peer_id`."""
     merged: dict[str, dict[str, Any]] = {}
     for supervised in node.services.members:
         for member in supervised.service.status().get("members", ()):

@@ -1,7 +1,6 @@
-"""Notice that connections lead nowhere any more, and make new ones: another address from the provider, Wi-Fi after a cable, a
-machine that slept, a VPN.
+"""Detects and replaces dead connections, e.g. after an IP change, a switch to Wi-Fi or VPN, or sleep.
 
-Nothing ends such a connection: its packets vanish, and p2pd takes half a minute or longer to believe it.
+Such connections drop packets silently, and p2pd takes 30 s or more to notice.
 """
 
 from __future__ import annotations
@@ -21,22 +20,20 @@ from murmura.protocols.ports import PeerUnreachableError
 log = logging.getLogger(__name__)
 
 LOOK_EVERY_S: Final = 2.0
-"""At this machine's own addresses; nothing is sent."""
+"""Interval between checks of this machine's addresses, which send no traffic."""
 PING_EVERY_S: Final = 8.0
 PINGED: Final = 2
-"""Peers each time. Who is gone alone is noticed by those who work with it."""
+"""Peers pinged per check. A single lost peer is detected by the services that use it."""
 PING_S: Final = 4.0
-"""Their p2pd answers, however busy the node is."""
+"""Ping timeout. The peer's p2pd responds however busy its node is."""
 LAST_PING_S: Final = 8.0
-"""Before a connection is ended: a question may wait behind megabytes that somebody uploads."""
+"""Timeout of the last ping before disconnecting; it may queue behind megabytes of uploads."""
 SLEPT_S: Final = 5.0
 _FAR_AWAY: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
-"""Addresses that are nobody's, to ask the kernel from which of ours it would dial."""
+"""Unassigned addresses, used to ask the kernel which source address it would choose."""
 
 
 class Connections:
-    """The service that does it."""
-
     name = "connections"
 
     def __init__(self, node: Node) -> None:
@@ -44,7 +41,7 @@ class Connections:
         self._replaced = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look and ping until cancelled."""
+        """Check addresses and ping peers until cancelled."""
         task_status.started()
         here, asleep_s, checked_s = own_addresses(), slept_s(), trio.current_time()
         while True:
@@ -63,13 +60,13 @@ class Connections:
             here, asleep_s, checked_s = now, now_asleep_s, trio.current_time()
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {"replaced": self._replaced}
 
     async def replace_dead(self) -> None:
-        """End the connections to all who do not answer, dial everybody we know, and tell the others where we are now."""
+        """Disconnect unresponsive peers, redial all known ones, and announce our new addresses."""
         node = self._node
         silent: list[PeerID] = []
         async with trio.open_nursery() as nursery:
@@ -85,7 +82,7 @@ class Connections:
         node.duplicate.look()  # which announces our addresses, too
 
     async def _some_answer(self) -> bool:
-        """Ask some of those who have a connection of their own to us; without any there is nothing to replace."""
+        """Ping some directly connected peers. Without any, there is nothing to replace."""
         direct = sorted(await self._node.network.direct_peers())
         asked = self._node.rng.sample(direct, min(PINGED, len(direct)))
         silent: list[PeerID] = []
@@ -100,7 +97,7 @@ class Connections:
 
 
 def own_addresses() -> tuple[str, ...]:
-    """Return from which addresses this machine would dial the internet."""
+    """Return this machine's source addresses for internet traffic."""
     found = []
     for family, far_away in _FAR_AWAY:
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:

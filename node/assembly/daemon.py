@@ -1,9 +1,9 @@
-"""The composition root: what a node is made of, in which order it starts, and how it leaves.
+"""The composition root: a node's components, their startup order, and shutdown.
 
-Starting is local and quick: lock, identity, transport, control socket, READY. Only then torch is imported, peers are
-looked for, and services of training begin. Leaving is nested: services drain while everything they need still runs.
+Startup is local and fast: lock, identity, transport, control socket, READY. Importing torch, peer
+discovery and training come afterwards. Services drain while their dependencies are still running.
 
-    infrastructure nursery      control socket, transport, directory, calls, heartbeat, signals
+    infrastructure nursery      control socket, transport, DHT, calls, heartbeat, signals
       services nursery          joining, then what `node.assembly.training.build_services` returns
 """
 
@@ -92,7 +92,7 @@ _OF_ONE_START: Final = frozenset({"--new-epoch", "--new-swarm", "--start-over"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Startup:
-    """What is settled before the event loop runs."""
+    """State resolved before the event loop starts."""
 
     effective: Effective
     identity: Identity
@@ -104,9 +104,9 @@ class Startup:
 
 
 def run_daemon(effective: Effective, *, new_epoch: bool = False) -> None:
-    """Be a node until it has left. Raises NodeError for what a person can fix; returns after a drained stop.
+    """Run a node until it has drained and stopped. Raises NodeError for user-fixable errors.
 
-    A node that has let go of everything in order to pause goes on as its own program, started anew in this process.
+    A node that drained in order to pause re-executes its program in this process.
     """
     config = effective.config
     interactive = terminal.replaces_log(effective)
@@ -134,7 +134,7 @@ def run_daemon(effective: Effective, *, new_epoch: bool = False) -> None:
 
 
 def _start_again() -> NoReturn:
-    """Replace this process by the program it was started with. Flags that are for one start only are left out."""
+    """Re-execute the original command line, without the flags that apply to one start only."""
     logs.flush_all()
     arguments = [word for word in sys.orig_argv[1:] if word not in _OF_ONE_START]
     os.execv(sys.executable, [sys.orig_argv[0], *arguments])
@@ -144,7 +144,7 @@ def _start_again() -> NoReturn:
 def prepared(
     effective: Effective, *, run: RunSpec | None = None, new_epoch: bool = False
 ) -> Iterator[Startup]:
-    """Make the folders, take the lock, and settle identity and run; the socket goes when the block ends. Raises NodeError."""
+    """Create directories, lock, load identity and run; unlink the socket on exit. Raises NodeError."""
     config, paths = effective.config, effective.paths
     if config.tensorboard_dir:
         require_tensorboard()
@@ -187,11 +187,11 @@ async def serve(
     supervisor: Supervisor | None = None,
     opened: Callable[[Node], None] | None = None,
 ) -> bool:
-    """Start, work, and leave. True when this node left only to pause.
+    """Run the node from startup to shutdown. Return True if it stopped only to pause.
 
     Args:
-      opened: told of the node before READY. Whoever embeds one gives it: then signals and standard output are left alone.
-      connect: opens transport and directory; tests pass the in-memory ones.
+      opened: called with the node before READY. For embedding: leaves signals and stdout alone.
+      connect: opens the transport and the DHT; tests pass in-memory ones.
       build_services: called in a thread once the run is known; it may load torch.
     """
     supervisor = supervisor or Supervisor()
@@ -325,7 +325,7 @@ def _bytes_per_s(mbit_s: float | None) -> float | None:
 
 
 def _say_ready(node: Node, supervisor: Supervisor, *, aloud: bool) -> None:
-    """Whoever waits for READY finds the invite printed already."""
+    """Print the invite before READY, so that it is there for anything waiting on READY."""
     node.lifecycle.started()
     begins = node.membership.first or bool(node.config.run)
     if aloud and begins and not node.membership.run_key:
@@ -400,12 +400,12 @@ async def watch_signals(
     *,
     task_status: Any = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """The first SIGTERM or SIGINT drains, the next one leaves at once.
+    """Drain on the first SIGTERM or SIGINT, and exit immediately on the second.
 
-    One that finds a drain which a notice or a command has begun leaves it no more than `drain_s`: whoever sends it (a kubelet,
-    systemd) allows no more. `wait` measures that time, and may extend it.
+    A signal during a drain started by a notice or a command caps the remaining time at `drain_s`,
+    all that the sender (kubelet, systemd) allows. `wait` measures that time and may extend it.
 
-    So does SIGHUP, of a terminal that is closed, unless nohup has us ignore it; it often comes twice, so it only drains.
+    SIGHUP from a closed terminal only ever drains, as it often arrives twice. nohup is respected.
     """
     numbers = [signal.SIGTERM, signal.SIGINT]
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
@@ -441,7 +441,7 @@ async def _cancel_when_leaving(lifecycle: NodeLifecycle, scope: trio.CancelScope
 
 
 def what_a_person_can_fix(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """Return the first NodeError inside, or the group when it is a bug that wants its whole traceback."""
+    """Return the first NodeError in the group, or the whole group for a bug's full traceback."""
     found = group.split(NodeError)[0]
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]  # type: ignore[assignment]

@@ -1,4 +1,4 @@
-"""Once a minute one line that says how the node is; more often the measurements behind `status`."""
+"""Logs a status line once a minute, and samples the measurements for `status` more often."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from murmura.swarm.hosting.progress import chunks_done
 log = logging.getLogger(__name__)
 
 MEASURE_EVERY_S: Final = 10.0
-"""Reading /proc for three processes takes about a millisecond; also how late the memory limit may act."""
+"""Also bounds the memory limit's reaction time. Reading /proc for three processes takes ~1 ms."""
 LINE_EVERY: Final = 6
 """Measurements per log line: one line a minute."""
 
 
 LOOK_EVERY_S: Final = 1.0
-"""At how training goes; it costs a few comparisons."""
+"""Interval between training health checks, which cost a few comparisons."""
 
 
 async def watch_health(node: Node) -> None:
-    """See how training goes, and log when that changes from well to not, or back; until cancelled."""
+    """Log whenever training becomes unhealthy or recovers, until cancelled."""
     unhealthy, chunks = False, chunks_done()
     while True:
         progress = node.progress()

@@ -1,7 +1,7 @@
-"""The helper: a node that neither hosts nor trains, in whatever mode the run is. It loads no torch.
+"""The helper: a node of any mode that neither hosts nor trains, and does not load torch.
 
-It carries invites, tells newcomers the run, relays, and has homes dial each other, as every node does. If it has founded the
-run, it lets the first node that hosts begin it.
+Like every node, it serves invites and the run file, relays, and assists hole punching. If it
+created the run, it lets the first hosting node initialize it.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ LOOK_EVERY_S: Final = 15.0
 ASKED_MAX: Final = 8
 ASK_S: Final = 5.0
 JOINED_S: Final = 10.0
-"""For a node that knows its run from before to find somebody to ask."""
+"""Time for a node that already knows its run to find a peer to ask."""
 
 
 class Helper:
-    """Stands where training stands on other nodes, under the same name."""
+    """Replaces the training service on a helper, under the same name."""
 
     task_seconds = 0.0
 
@@ -57,7 +57,7 @@ class Helper:
         self.beginning = Beginning(begun=not (membership.first or founded))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Follow how the run goes, until cancelled."""
+        """Track the run's progress until cancelled."""
         node = self._node
         if node.membership.first:
             self._begun.unlink(missing_ok=True)
@@ -75,7 +75,7 @@ class Helper:
             await trio.sleep(LOOK_EVERY_S if self.beginning.begun else LOOK_WAITING_S)
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         progress = dataclasses.asdict(self.progress())
@@ -92,7 +92,7 @@ class Helper:
 
     @property
     def _begun(self) -> Path:
-        """Is there once the run has begun: nobody may begin it again."""
+        """Exists once the run has started, so that it is never initialized twice."""
         return self._node.membership.folder / "begun"
 
     async def _look(self, peer: PeerID) -> None:
@@ -106,14 +106,14 @@ class Helper:
 
 
 async def answer_begin(node: Node, incoming: Incoming) -> Answer:
-    """Answer whether the asker is to begin the run; only a helper that has founded it ever says yes."""
+    """Tell the caller whether to initialize the run. Only the helper that created it agrees."""
     helpers = [m.service for m in node.services.members if isinstance(m.service, Helper)]
     begin = any(h.beginning.ask(incoming.peer, trio.current_time()) for h in helpers)
     return Answer(encode(BeginReply(begin=begin)))
 
 
 async def is_to_begin(node: Node) -> bool:
-    """Ask those we are connected to whether this node begins the run."""
+    """Ask the connected peers whether this node should initialize the run."""
     until_s = trio.current_time() + JOINED_S
     while not (peers := await node.host.peers()) and trio.current_time() < until_s:  # noqa: ASYNC110 - p2pd does not tell
         await trio.sleep(0.1)

@@ -1,7 +1,7 @@
-"""The HTTP server in the node: hypercorn on our listener, in the daemon's own nursery. Loading this module costs 13 MB.
+"""The node's HTTP server: hypercorn on our listener, in the daemon's nursery. Importing costs 13 MB.
 
-It must not be able to hurt training: connections and requests are bounded, what a request raises ends that request, and
-all answers come from memory.
+It must not affect training: connections and requests are bounded, an exception fails only its
+request, and all responses come from memory.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from murmura.node.http.server import listen, serve_app
 log = logging.getLogger(__name__)
 
 SHARED_S: Final = 0.5
-"""Scrapes and pages that come within it are shown the same status: it is built once."""
+"""How long a built status is cached for scrapes and page loads."""
 _TOKEN_BYTES_MAX: Final = 256
 
 
 class HttpServer:
-    """Metrics, health and the page of one node. Made by `open_server`."""
+    """Serves a node's metrics, health checks and status page. Created by `open_server`."""
 
     def __init__(self, node: Node, address: HttpAddress, listener: BoundedListener) -> None:
         self._node = node
@@ -94,7 +94,7 @@ class HttpServer:
 
 @asynccontextmanager
 async def open_server(node: Node) -> AsyncIterator[HttpServer]:
-    """Listen where the settings say, and let go of it with the block. Raises NodeError: the port is taken, ..."""
+    """Listen on the configured address during the block. Raises NodeError, e.g. if the port is in use."""
     wanted = parse_address(node.config.http_listen)
     inner, address = await listen(wanted, option="--http-listen")
     async with BoundedListener(inner) as listener:
@@ -104,7 +104,7 @@ async def open_server(node: Node) -> AsyncIterator[HttpServer]:
 
 
 def load_token(path: Path) -> str:
-    """Return the token in the file, made at the first start. An operator may write one of their own. Raises NodeError."""
+    """Return the token file's content, generated unless the operator wrote one. Raises NodeError."""
     try:
         if not path.exists():
             write_atomically(path, secrets.token_urlsafe(32).encode() + b"\n")

@@ -1,8 +1,8 @@
-"""Get into the swarm and stay in it: dial who we know, fetch the run, notice isolation, dial again.
+"""Join the swarm and stay connected: dial known peers, fetch the run, detect isolation, redial.
 
-An unreachable bootstrap never stops a node: it is a state with a reason per address, retried with backoff. Any one
-address that answers is enough. Members announce their addresses in the directory, so that a node which has been in
-once can come back without the addresses it was invited with.
+An unreachable bootstrap peer is never fatal: it is reported per address and retried with backoff.
+One responding address is enough. Members announce their addresses in the DHT, so a node that has
+joined once can rejoin without the addresses in its invite.
 """
 
 from __future__ import annotations
@@ -44,41 +44,41 @@ from murmura.swarm.calls import CALL_FAILURES
 log = logging.getLogger(__name__)
 
 DIAL_S: Final = 10.0
-"""For one address. Others are dialled meanwhile, so an unreachable one costs nothing but this."""
+"""Timeout per address. Dials are concurrent, so an unreachable address costs only this."""
 DIALS_AT_ONCE: Final = 8
 ASK_S: Final = 10.0
-"""For one small question to a peer that has just answered."""
+"""Timeout of a small request to a peer that has just responded."""
 COUNT_EVERY_S: Final = 10.0
-"""Peers are counted so often; with `isolated_after_s` this decides how late isolation is noticed."""
+"""Interval between peer counts. With `isolated_after_s`, it bounds the time to detect isolation."""
 REFRESH_FIRST_S: Final = 2.0
-"""After joining, members are looked up this soon again, then at doubling intervals: the directory is still coming up."""
+"""First member lookup interval after joining, while the DHT is still starting. It then doubles."""
 REFRESH_EVERY_S: Final = 120.0
-"""The longest of those intervals. Each is varied by a fifth."""
+"""The maximum lookup interval. Each interval has 20% jitter."""
 MEMBER_LIFETIME_S: Final = 300.0
-"""How long a node that crashed is still dialled by those who come in."""
+"""How long joining peers keep dialling a crashed node."""
 ADDRESSES_MAX: Final = 16
-"""Of one member, in its record."""
+"""Addresses per member record."""
 COUNT_ALONE_S: Final = 2.0
-"""While there is none: whoever finds us is greeted this soon."""
+"""The count interval while there are no peers, so that an inbound peer is greeted quickly."""
 GREETED_MAX: Final = 16
-"""Peers that have dialled us, greeted while we know nobody else."""
+"""Inbound peers to greet while no other peer is known."""
 MEMBERS_DIALLED_MAX: Final = 32
-"""Connections to members that we open by ourselves; enough for a graph that does not fall apart."""
+"""Outbound connections to members; enough to keep the graph connected."""
 MEMBERS_TO_REMEMBER: Final = 8
-"""Fewer than so many are looked up as soon as one more is connected: the evening may end before the next turn."""
+"""With fewer known members, each new connection triggers a lookup: we may stop before the next."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberRecord:
-    """What a member says of itself in the directory."""
+    """A member's announcement in the DHT."""
 
     addresses: Annotated[tuple[Annotated[str, Size(1, 256)], ...], Size(0, ADDRESSES_MAX)]
     start: Start | None = None
-    """Of this life of it: protocols.duplicate."""
+    """Identifies this incarnation; see protocols.duplicate."""
 
 
 class Joining:
-    """The service that joins. Its object outlives restarts of its task, as all services do."""
+    """Service that joins the swarm. Survives restarts of its task."""
 
     name = "joining"
 
@@ -86,10 +86,10 @@ class Joining:
         self._node = node
         self._members_known = 0
         self._in_run: dict[PeerID, bool] = {}
-        """Who has answered in this round of dialling -> whether it knows a record of the run."""
+        """For each peer that responded in this dial round, whether it knows a record of the run."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Join, then keep watch until cancelled."""
+        """Join, then monitor connectivity until cancelled."""
         task_status.started()
         node = self._node
         if node.membership.first:
@@ -111,12 +111,12 @@ class Joining:
             nursery.start_soon(self._refresh_members)
 
     async def drain(self, deadline_s: float) -> None:
-        """Withdraw our address, so that nobody dials a node that has left."""
+        """Withdraw our address, so that peers stop dialling it."""
         with trio.move_on_after(min(deadline_s, 2.0)):
             await self._node.directory.withdraw(self._key)
 
     def status(self) -> dict[str, Any]:
-        """Say who was dialled, and why it failed."""
+        """Return the dialled addresses and the reasons for any failures."""
         now_s = trio.current_time()
         return {
             "members_known": self._members_known,
@@ -139,7 +139,7 @@ class Joining:
         return f"{self._node.membership.run_id}/members"
 
     async def _join(self) -> None:
-        """Dial until somebody has answered and the run is known, or until it is for us to begin it."""
+        """Dial until a peer has responded and the run is known, or this node is to initialize it."""
         node = self._node
         failures = 0
         while True:
@@ -153,7 +153,7 @@ class Joining:
                 await node.lifecycle.redial.wait()
 
     def _decide_founding(self) -> None:
-        """After a round of dialling: begin the run, or leave that to others, or ask again."""
+        """After a dial round, decide whether to initialize the run, defer to others, or retry."""
         node = self._node
         membership = node.membership
         decision = founding(
@@ -170,8 +170,7 @@ class Joining:
         node.founding_known.set()
 
     async def _dial_all(self) -> bool:
-        """Dial everybody we know at once, and greet who has dialled us. True when we are in: a member answered and the
-        run is known."""
+        """Dial known peers, greet inbound ones; True if a member responded and the run is known."""
         node = self._node
         limiter = trio.CapacityLimiter(DIALS_AT_ONCE)
         self._in_run.clear()
@@ -187,7 +186,7 @@ class Joining:
         )
 
     async def _dial(self, address: str, limiter: trio.CapacityLimiter) -> None:
-        """Dial one address, and greet who answers. Failing is an entry in the status, never an exception."""
+        """Dial one address and greet the peer. Failures are recorded in the status, never raised."""
         async with limiter:
             try:
                 with trio.fail_after(DIAL_S):
@@ -207,7 +206,7 @@ class Joining:
                 self._node.membership.remember(address)
 
     async def _greet_incoming(self, peer: PeerID, limiter: trio.CapacityLimiter) -> None:
-        """Greet a peer that is connected already. It may be in another run, or none: then nothing is gained."""
+        """Greet an already connected peer. This has no effect if it is in another run or none."""
         async with limiter:
             with suppress(*CALL_FAILURES):
                 await self._greet(peer)
@@ -221,7 +220,7 @@ class Joining:
         )
 
     async def _greet(self, peer: PeerID) -> None:
-        """Compare clocks with a peer, fetch the run when we do not have it, and count as joined."""
+        """Compare clocks with a peer, fetch the run if needed, and mark this node as joined."""
         node = self._node
         status = await compare_clocks(node, peer)
         self._in_run[peer] = bool(status.in_run)
@@ -266,7 +265,7 @@ class Joining:
             await trio.sleep(COUNT_EVERY_S if count else COUNT_ALONE_S)
 
     async def _redial_when_asked(self) -> None:
-        """Isolation asks for it once; go on with backoff, or when a peer has come, until somebody is there again."""
+        """Once isolated, redial with backoff, or when a peer connects, until no longer alone."""
         lifecycle = self._node.lifecycle
         failures = 0
         while True:
@@ -281,7 +280,7 @@ class Joining:
                 lifecycle.redial.set()
 
     async def _refresh_members(self) -> None:
-        """Announce ourselves, and get to know the others. The directory renews the announcement by itself."""
+        """Announce this node and discover members. The DHT client renews the announcement."""
         node = self._node
         announced: tuple[Sequence[str], int] = ((), 0)
         pause_s = REFRESH_FIRST_S
@@ -316,8 +315,9 @@ class Joining:
         await node.directory.announce(self._key, record, MEMBER_LIFETIME_S)
 
     def _has_duplicate(self, records: Iterable[DirectoryRecord]) -> bool:
-        """Look at what was signed with our own key. When an older node has done so, leave at once: draining would speak
-        in its name."""
+        """Check the records signed with our key, and exit immediately if an older node wrote one.
+        Draining would act under that node's identity.
+        """
         node = self._node
         for record in records:
             member = _member_untrusted(record) if record.peer == node.peer_id else None
@@ -335,7 +335,7 @@ class Joining:
         return False
 
     async def _meet(self, records: Any) -> None:
-        """Connect to members we are not connected to yet, up to a bound, and introduce us to those who were met otherwise."""
+        """Connect to new members, up to a limit, and introduce this node to those already connected."""
         node = self._node
         connected = set(await node.host.peers())
         limiter = trio.CapacityLimiter(DIALS_AT_ONCE)
@@ -355,7 +355,7 @@ class Joining:
                 nursery.start_soon(self._introduce, peer, limiter)
 
     async def _introduce(self, peer: PeerID, limiter: trio.CapacityLimiter) -> None:
-        """Show a member that we are one, too: it relays for whom it knows to be."""
+        """Prove our membership to a member, which relays only for known members."""
         async with limiter:
             with suppress(*CALL_FAILURES):
                 await self._ask_for_run(peer)

@@ -1,7 +1,7 @@
-"""Is this process alive, does it take part, has it started: what a supervisor asks, of systemd or of Kubernetes.
+"""Liveness, readiness and startup probes for systemd and Kubernetes.
 
-Who asks gets no answer when the event loop stands still. None of the three depends on how the run is: a node that waits
-for its majority is alive, and ready, since a restart, or the next node of a rollout held back, would help nobody.
+Probes get no response if the event loop is blocked. None depends on the run's health: a node waiting
+for a quorum is alive and ready, since restarting it or holding back a rollout would not help.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ TASK_S_MAX: Final = NodeConfig().stall_timeout_s
 """The default limit for a compute task without progress."""
 
 WAITS_S: Final = 300.0
-"""For the others, with its peers there and its own work done, before a node counts as ready all the same. Sooner, the next
-node of a rollout could go while this one has not fetched yet what only the two of them hold."""
+"""How long a connected, idle node waits for its peers before it counts as ready anyway. Any sooner,
+a rollout could stop the next node before this one has fetched state that only the two hold.
+"""
 
 
 def alive_problem(node: Node) -> str:
-    """Return why this process should be ended and started again, or nothing."""
+    """Return why this process should be restarted, if it should."""
     seconds = node.stalled_seconds()
     if seconds > node.config.stall_timeout_s:
         return f"the compute thread has made no progress for {seconds:.0f} s"
@@ -29,15 +30,15 @@ def alive_problem(node: Node) -> str:
 
 
 def started_problem(node: Node) -> str:
-    """Return why the node has not started yet, or nothing. Started is what systemd is told as READY."""
+    """Return why the node has not started yet, if so. Started means that systemd was sent READY."""
     snapshot = node.lifecycle.snapshot
     return snapshot.reason if snapshot.state is LifecycleState.STARTING else ""
 
 
 def ready_problem(node: Node) -> str:
-    """Return why this node does not take part in its run, or nothing.
+    """Return why this node is not participating in its run, if it is not.
 
-    One that has its peers and has waited with them for long, say for a majority, has done all that a single node can.
+    A connected node that has waited a long time, e.g. for a quorum, counts as ready.
     """
     problem = alive_problem(node)
     snapshot = node.lifecycle.snapshot

@@ -1,6 +1,6 @@
-"""The names that people gave their machines: ours is told, others' are learned, so that a status says who is here.
+"""Publishes this node's display name and collects those of other peers, for the status.
 
-They have a directory key of their own: members of earlier versions refuse a member record that says more than they know.
+Names have their own DHT key, because earlier releases reject member records with unknown fields.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ NAMES_MAX: Final = 1024
 
 
 class Names:
-    """The service that keeps `Node.names`."""
+    """Service that maintains `Node.names`."""
 
     name = "names"
 
@@ -27,7 +27,7 @@ class Names:
         self._node = node
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Tell and learn, until cancelled."""
+        """Publish and collect names until cancelled."""
         task_status.started()
         node, pause_s = self._node, LOOK_FIRST_S
         if node.config.name:
@@ -41,7 +41,7 @@ class Names:
             pause_s = min(LOOK_EVERY_S, 2 * pause_s)
 
     async def drain(self, deadline_s: float) -> None:
-        """The name stays for a while: others may still speak of us."""
+        """Leave the name published for a while, since peers may still refer to this node."""
 
     def status(self) -> dict[str, Any]:
         return {"known": len(self._node.names)}

@@ -1,7 +1,7 @@
-"""Open the node's transport and its directory: p2pd, and the dht process on top of it.
+"""Opens the node's transport (p2pd) and the DHT process on top of it.
 
-The directory runs as a service, after READY: its process takes a second of processor time to come up, and whoever
-looks something up before that is answered from memory.
+The DHT runs as a service after READY, because its process takes a second of CPU time to start.
+Earlier lookups are served from memory.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ async def _nobody() -> Mapping[PeerID, str]:
 
 
 class Punch(Protocol):
-    """Dials a peer that is dialling us. True when there is a direct connection."""
+    """Dials a peer that is dialling us. Returns True if there is a direct connection."""
 
     async def __call__(self, peer: PeerID, addresses: Sequence[str], *, relays: bool) -> bool: ...
 
@@ -48,32 +48,32 @@ async def _punch_nothing(peer: PeerID, addresses: Sequence[str], *, relays: bool
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Network:
-    """What the rest of the node knows of the outside."""
+    """The network interface that the rest of the node uses."""
 
     host: Host
     directory: Directory
     services: Sequence[Service] = ()
-    """What keeps them going, to be run by the node's supervisor."""
+    """Background services for the node's supervisor to run."""
     peer_connected: Callable[[], None] = lambda: None
-    """To be called when a peer has been dialled: the directory greets it at once."""
+    """Call after dialling a peer, so that the DHT contacts it immediately."""
     unix_s: Callable[[], float] = unix_s
     """The wall clock by which records are signed."""
     clock_set: Callable[[], None] = lambda: None
-    """To be called when the wall clock was set: what was announced by the old one is believed by nobody."""
+    """Call after a wall clock jump, since peers reject records timestamped before it."""
     direct_peers: Callable[[], Awaitable[Mapping[PeerID, str]]] = _nobody
-    """To whom there is a connection that no third peer carries, and the address at its other end."""
+    """Return the directly connected peers and their remote addresses."""
     relayed_peers: Callable[[], Collection[PeerID]] = tuple
-    """To whom there are only others, as of the last look."""
+    """Return the peers with only relayed connections, as of the last check."""
     remember: Callable[[PeerID, Sequence[str]], None] = lambda peer, addresses: None
-    """Note where a peer says that it is, each address without its /p2p/ part."""
+    """Store a peer's announced addresses, each without its /p2p/ part."""
     ping: Callable[[PeerID, float], Awaitable[bool]] = _always_there
-    """Whether a peer's transport answers within so many seconds."""
+    """Return whether a peer's transport responds within the given number of seconds."""
     introduce_by: Callable[[Introduce], None] = lambda introduce: None
-    """Name who asks common peers for help when a peer cannot be dialled."""
+    """Set the callback that asks common peers for help when a peer cannot be dialled."""
     punch: Punch = _punch_nothing
-    """With such help, replace a connection through others if there is one."""
+    """Hole-punch with that help, replacing any relayed connection."""
     listen_by_quic: Callable[[], None] = lambda: None
-    """To be called once it is known that nobody can dial us: no hole can be punched by TCP."""
+    """Call once this node is known to be unreachable: hole punching does not work over TCP."""
     transport_status: Callable[[], dict[str, Any]] = dict
     """Facts about the transport for `status`."""
 

@@ -1,4 +1,4 @@
-"""The bag of a node's subsystems. Only the composition root fills it; services take from it what they need."""
+"""The container of a node's subsystems, filled by the composition root and read by services."""
 
 from __future__ import annotations
 
@@ -49,26 +49,26 @@ _LONG_TASK_S: Final = 2.0
 
 
 class ReportsStatus(Protocol):
-    """What has a part of its own in the node's status."""
+    """A component with its own section in the node's status."""
 
     def status(self) -> dict[str, Any]: ...
 
 
 @dataclass(slots=True, kw_only=True)
 class Dialled:
-    """How the last attempt to reach one bootstrap address went."""
+    """The result of the last attempt to reach a bootstrap address."""
 
     address: str
     ok: bool
     reason: str
-    """Why it failed, for people; empty when it did not."""
+    """A human-readable failure reason; empty on success."""
     at_s: float
     """trio's clock."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Node:
-    """One running node. One fact, one owner: nothing in here is kept twice."""
+    """A running node. Each piece of state has one owner and is not duplicated."""
 
     config: NodeConfig
     paths: Paths
@@ -77,52 +77,51 @@ class Node:
     network: Network
     caller: Caller
     relay: Relay
-    """Carries connections between members that cannot dial each other."""
+    """Relays connections between members that cannot dial each other."""
     guard: Guard
-    """One for all services, so that its bounds hold over them together."""
+    """Shared by all services, so that its limits apply to their total."""
     rates: Rates
-    """The volunteer's bounds on traffic; every Caller and Service of this node gets it."""
+    """The operator's bandwidth limits, shared by every Caller and Service."""
     call_pauses: CallPauses
-    """Of the calls to single peers, while the connection to one is replaced; every Caller gets it."""
+    """Pauses calls to a peer while its connection is replaced. Shared by every Caller."""
     lifecycle: NodeLifecycle
     rng: random.Random
     services: ServiceGroup
     checkpoints: Checkpoints
     pausing: PausingService
     banning: Banning
-    """Whom this node does not hear."""
     allowlist: Allowlist
-    """Whom it hears, in a run that is for certain people."""
+    """The admitted peers, in a restricted run."""
     memory: MemoryLimit
     descriptors_max: int
     clock: WallClock
     started_unix_s: float
-    """By the wall clock as it was then."""
+    """Wall clock time, as read at startup."""
     started_s: float
     """trio's clock, for durations."""
     data_place: str = ""
     """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
     given: GivenFiles = field(default_factory=GivenFiles)
-    """Of the run's model and text, what members may have from here."""
+    """The run's model and text files that this node serves to members."""
     lag: LagMeter = field(default_factory=LagMeter)
     skew: ClockSkew = field(default_factory=ClockSkew)
     usage: Usage | None = None
     """The last measurement; the heartbeat takes it."""
     dialled: dict[str, Dialled] = field(default_factory=dict)
-    """By address; bounded by the invite, the settings and what is remembered."""
+    """Keyed by address; bounded by the invite, the settings and the remembered peers."""
     run_known: trio.Event = field(default_factory=trio.Event)
-    """Set once `membership.spec` is there; services of training are built then."""
+    """Set once `membership.spec` is available, which triggers building the training services."""
     released: trio.Event = field(default_factory=trio.Event)
     """Set when every service has drained."""
 
     incarnation: int = field(default_factory=lambda: secrets.randbits(62))
-    """Of this life of the node: another process with our identity has another one."""
+    """Distinguishes this process from others with the same identity."""
     health: Health = field(default_factory=Health)
     duplicate: DuplicateWatch = field(default_factory=DuplicateWatch)
     names: dict[PeerID, str] = field(default_factory=dict)
-    """What people call the machines of the run, as far as they have said."""
+    """The display names that peers have announced."""
     introductions: Introductions = field(default_factory=Introductions)
-    """Those of the connected who know that we are a member: they relay for no others."""
+    """The connected peers that know we are a member. Peers relay only for known members."""
     reach: Reach = field(default_factory=Reach)
     """Whether others can dial this node."""
     overtime: Overtime = field(default_factory=Overtime)
@@ -132,17 +131,17 @@ class Node:
     contributions: Report = field(default_factory=Report)
     """The ledger's table as of the last second, so that answering a request is cheap."""
     http: ReportsStatus | None = None
-    """Metrics, health and the page, where the settings want them."""
+    """Serves metrics, health checks and the status page, if enabled."""
     new_epoch: bool = False
-    """Of this start: an operator lets the run go on without a majority."""
+    """The operator allows resuming without a quorum, for this start only."""
     fatal: NodeError | None = None
-    """Why this node has to leave, when it is for a person to do something about it."""
+    """The error that stops this node, if it needs operator action."""
     founding_known: trio.Event = field(default_factory=trio.Event)
-    """Set once it is known whether this node begins the run (`membership.first`) or joins it."""
+    """Set once it is known whether this node initializes the run (`membership.first`) or joins."""
 
     @property
     def start(self) -> Start:
-        """Of this life of the node, by the wall clock as it is now: many a machine learns the time after we have started."""
+        """This incarnation's start by the current wall clock, which may have synced after startup."""
         return Start(self.started_unix_s + self.clock.set_by_s, self.incarnation)
 
     @property
@@ -165,14 +164,14 @@ class Node:
         return self.membership.spec
 
     def is_relayed(self, peer: PeerID) -> bool:
-        """Whether we reach a peer through others only; of ourselves, whether that is how members reach us."""
+        """Return whether a peer is reached only by relay, or, for our own ID, whether we are."""
         relayed = self.network.relayed_peers()
         if peer == self.peer_id:
             return bool(relayed) and self.reach.way is Way.RELAYED
         return peer in relayed
 
     def progress(self) -> Progress:
-        """How training goes; an empty one before it has begun."""
+        """The training progress; empty before training starts."""
         for member in self.services.members:
             if isinstance(member.service, Trains):
                 return member.service.progress()
@@ -180,7 +179,7 @@ class Node:
 
     @property
     def task_seconds(self) -> float:
-        """How long the threads that compute have been at one task, 0 when at none."""
+        """How long the compute threads have spent on one task; 0 when idle."""
         for member in self.services.members:
             if isinstance(member.service, Trains):
                 return member.service.task_seconds
@@ -201,11 +200,11 @@ class Node:
 
     @property
     def trains(self) -> bool:
-        """Training has begun: a mode is there, up or being started again."""
+        """Whether training has started: a mode exists and is running or restarting."""
         return any(isinstance(member.service, Trains) for member in self.services.members)
 
     def refuses_work(self) -> str | None:
-        """Why this node takes no new work just now, or None. Services answer "busy" or "draining" with it."""
+        """Why this node rejects new work, or None. Services send it with "busy" or "draining"."""
         if not self.lifecycle.takes_work:
             return "this node is leaving"
         return self.memory.reason

@@ -1,4 +1,4 @@
-"""The curves of a run and the time that is left, in bounded memory."""
+"""A run's training curves and estimated time remaining, in bounded memory."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from murmura.node.http.history import History, Point
 from murmura.swarm.mode import Progress
 
 POINT_EVERY_S: Final = 2.0
-"""Between points of the curves at first; they thin out as the node gets older."""
+"""The initial interval between curve points. They are downsampled over time."""
 WINDOW_S: Final = 600.0
-"""The speed is that of so long: a machine that does other things besides is slow for minutes."""
+"""The window for measuring speed. A shared machine can be slow for minutes at a time."""
 _SEEN_EVERY_S: Final = 10.0
 
 
 class Pace:
-    """Fed with the progress; knows no clock."""
+    """Accumulates progress samples. The caller supplies the time."""
 
     def __init__(self) -> None:
         self.history = History(POINT_EVERY_S)
         self.seconds_left: float | None = None
-        """None where it cannot be told."""
+        """None if it cannot be estimated."""
         self._seen: deque[tuple[float, int]] = deque()
         self._point_s = -POINT_EVERY_S
         self._point: Point | None = None
@@ -50,11 +50,7 @@ class Pace:
             self.history.add(self._point)
 
     def take(self, at_s: float, progress: Progress) -> None:
-        """Take how it goes.
-
-        Args:
-          at_s: seconds since the node started.
-        """
+        """Record a progress sample, taken `at_s` seconds after the node started."""
         self.seconds_left = self._left_s(at_s, progress)
         if not progress.in_run or at_s - self._point_s < POINT_EVERY_S * 0.99:
             return

@@ -1,4 +1,4 @@
-"""Decide who begins a phase. If two members do, their mode reconciles them as after a partition."""
+"""Decides which member starts a phase. If two do, the mode reconciles them as after a partition."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _LOOK_S: Final = 0.5
 
 
 async def begins_phase(node: Node) -> bool:
-    """The author of a restart begins at once. Others wait for a member, but not forever."""
+    """The author of a restart starts immediately. Others wait for a member, with a timeout."""
     run, membership = node.run, node.membership
     assert membership.original is not None
     if not node.config.host or await node.checkpoints.scan():

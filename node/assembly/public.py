@@ -1,4 +1,4 @@
-"""What this node tells anybody: its public status; and members the run's canonical bytes and files, and how they can be reached."""
+"""Serves the public status to anyone, and the run's spec, files and reachability checks to members."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ from murmura.swarm.files.manifests import FILES_SERVICE
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 
 _SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
-"""Questions of strangers are a few bytes."""
+"""Requests from non-members are only a few bytes."""
 _REPORTS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, tensors_max=0)
 _CHUNKS: Final = Limits(header_bytes_max=4096, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)
-"""What we answer with."""
+"""Limits for responses."""
 
 
 async def serve_public(node: Node, punching: Punching) -> None:
@@ -70,7 +70,7 @@ async def serve_public(node: Node, punching: Punching) -> None:
 
 
 def public_status(node: Node) -> PublicStatus:
-    """Return what a stranger may see of a public run, and the invited of a private one. O(1): anybody may ask."""
+    """Return the status for anyone (public run) or invitees (private run). O(1), as anyone may call."""
     spec = node.membership.spec
     snapshot = node.lifecycle.snapshot
     progress = node.progress()
@@ -90,7 +90,7 @@ def public_status(node: Node) -> PublicStatus:
 
 
 def _anybody(peer: PeerID, hello: Hello) -> ErrorReply | None:
-    """Public status is for strangers too, of any run or none."""
+    """The public status is also served to non-members, whatever their run."""
     return None
 
 
@@ -99,7 +99,7 @@ def _for_members(node: Node, service: str) -> AcceptHello:
 
 
 def _refusal(node: Node, peer: PeerID, hello: Hello, service: str) -> ErrorReply | None:
-    """Say why this peer is no part of our run as far as it has shown; None when it is."""
+    """Return why this peer has not proven membership in our run, or None if it has."""
     return check_hello(
         hello,
         run=node.membership.run_id,
@@ -125,7 +125,7 @@ class _Status:
 
 
 class _Run:
-    """The run file, for members and whoever holds an invite."""
+    """Serves the run file to members and invite holders."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -1,4 +1,4 @@
-"""Connect members directly that cannot dial each other: ask a common peer to have both dial at once, and be that peer for others."""
+"""Hole punching: a common peer makes two unreachable members dial each other simultaneously."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ from murmura.protocols.schema import encode
 from murmura.swarm.calls import CALL_FAILURES, Answer, CallError, Incoming, Refusal
 
 ASK_S: Final = 2.0
-"""For the common peer to ask the other end and to answer: two round trips."""
+"""Time for the common peer to contact the other end and respond: two round trips."""
 QUIET_S: Final = 2.0
-"""For calls under way to a relayed peer to be answered, before its connection is replaced."""
+"""Time for in-flight calls to a relayed peer to finish before its connection is replaced."""
 LOOK_S: Final = 2.0
-"""Between looks at who is relayed: one that could be dialled is of no use when its relay dies."""
+"""Interval between checks for relayed peers. Even a dialable one is lost if its relay dies."""
 AT_ONCE: Final = 8
-"""Peers that may have us dial somebody, together."""
+"""Limit on concurrent dial requests from peers."""
 
 
 class Punching:
-    """The service that tries relayed peers again. It answers common peers and those who look for one, too."""
+    """Service that upgrades relayed connections and serves both kinds of hole-punching request."""
 
     name = "punching"
 
@@ -55,7 +55,7 @@ class Punching:
         self._punched = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Answer, and try again now and then, until cancelled."""
+        """Serve requests and periodically retry relayed peers until cancelled."""
         self._node.network.introduce_by(self.introduce)
         retries = Retries()
         try:
@@ -71,13 +71,13 @@ class Punching:
             self._nursery = None
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {"attempts": self._attempts, "punched": self._punched}
 
     async def introduce(self, peer: PeerID, *, again: bool = False) -> Sequence[str]:
-        """Have a peer dial us. Returns where to dial it meanwhile; nothing when nobody we are connected to could ask it."""
+        """Have a peer dial us. Return its addresses to dial, or none if no common peer reaches it."""
         node = self._node
         common = iter(relays_between(node.peer_id, peer, await node.network.direct_peers()))
         request = IntroduceRequest(peer=peer, ports=ports_of(node.host.addresses()), again=again)
@@ -105,13 +105,13 @@ class Punching:
         return found
 
     async def try_again(self, peer: PeerID) -> None:
-        """Replace a connection through others by a direct one, between two calls; back through others if it fails."""
+        """Replace a relayed connection with a direct one between calls, or fall back to the relay."""
         async with self._node.call_pauses.pause(peer, QUIET_S) as quiet:
             if quiet and (addresses := await self.introduce(peer, again=True)):
                 await self._punch(peer, addresses, relays=True)
 
     async def answer_introduce(self, incoming: Incoming) -> Answer:
-        """As the common peer: tell each end where the other one is seen."""
+        """As the common peer, send each end the other's observed addresses."""
         request = introduce_request_untrusted(incoming.message)
         node = self._node
         direct = await node.network.direct_peers()
@@ -134,7 +134,7 @@ class Punching:
         return Answer(encode(IntroduceReply(addresses=addresses_at(wanted, ports))))
 
     async def answer_punch(self, incoming: Incoming) -> Answer:
-        """As the other end: dial who wants to be connected, once our own calls to it are answered."""
+        """As the other end, dial the requesting peer once our calls to it have finished."""
         request = punch_request_untrusted(incoming.message)
         if request.peer in (self._node.peer_id, incoming.peer):
             raise Refusal("bad-request", "there is no peer to dial")

@@ -1,4 +1,4 @@
-"""Learn from members whether they can dial this node, and tell them the same of themselves."""
+"""Dial-back checks: ask members whether they can dial this node, and do the same for them."""
 
 from __future__ import annotations
 
@@ -28,25 +28,25 @@ from murmura.protocols.schema import encode
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0
-"""After the start, then at doubling intervals: best before training begins, since p2pd may have to start anew."""
+"""Delay of the first check; it then doubles. Best before training, as p2pd may have to restart."""
 MAPPED_S: Final = 5.0
-"""The same, where a router is to open a port for us."""
+"""The first delay when a router is to map a port."""
 ASK_EVERY_S: Final = 300.0
 ASKED_MAX: Final = 8
-"""Members asked each time; one that can dial us is enough."""
+"""Members asked per check. One successful dial-back is enough."""
 ASK_S: Final = 10.0
 DIAL_S: Final = 3.0
-"""For all ports of one asker at once. Routers let such a connection wait; they do not refuse it."""
+"""Timeout for dialling all of a caller's ports at once. Routers drop such dials silently."""
 DIALS_AT_ONCE: Final = 8
 LIBP2P_GREETING: Final = b"\x13/multistream/1.0.0\n"
-"""What libp2p sends to whoever connects by TCP, before it has heard anything."""
+"""The first bytes that libp2p sends, unprompted, on an inbound TCP connection."""
 
 
 log = logging.getLogger(__name__)
 
 
 class Reaching:
-    """The service that keeps `Node.reach`."""
+    """Service that maintains `Node.reach`."""
 
     name = "reach"
 
@@ -54,7 +54,7 @@ class Reaching:
         self._node = node
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Ask members again and again, until cancelled."""
+        """Request dial-backs periodically until cancelled."""
         task_status.started()
         pause_s = MAPPED_S if self._node.config.port_map else ASK_FIRST_S
         while True:
@@ -63,7 +63,7 @@ class Reaching:
             pause_s = min(2 * pause_s, ASK_EVERY_S)
 
     async def ask_members(self) -> None:
-        """Ask some of those who have a connection of their own to us; without an answer nothing changes."""
+        """Ask some directly connected members. Without a response, nothing changes."""
         node = self._node
         direct = await node.network.direct_peers()
         ports = tcp_ports(node.host.addresses())
@@ -82,7 +82,7 @@ class Reaching:
                 node.network.listen_by_quic()
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {}
@@ -96,14 +96,14 @@ class Reaching:
 
 
 class DialBack:
-    """Answers such questions, for members only."""
+    """Serves dial-back requests, for members only."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._dialling = 0
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Dial the asker where it is connected from, and nowhere else."""
+        """Dial the caller only at the address it connected from."""
         request = reach_request_untrusted(incoming.message)
         address = (await self._node.network.direct_peers()).get(incoming.peer, "")
         host = host_of(address)
@@ -121,7 +121,7 @@ class DialBack:
 
 
 async def _any_answers(host: str, ports: Iterable[int]) -> bool:
-    """Whether libp2p answers at one of these TCP ports. Of anything else that listens there the asker learns nothing."""
+    """Return whether libp2p listens on one of these TCP ports, revealing no other listener."""
     answered = False
 
     async def dial(port: int) -> None:
@@ -145,14 +145,14 @@ async def _any_answers(host: str, ports: Iterable[int]) -> bool:
 
 
 def tcp_ports(addresses: Iterable[str]) -> tuple[int, ...]:
-    """Return the ports at which a node says that it listens, those of public addresses first."""
+    """Return a node's announced listening ports, those of public addresses first."""
     parts = [address.split("/") for address in sorted(addresses, key=is_public, reverse=True)]
     ports = (int(part[4]) for part in parts if len(part) > 4 and part[3] == "tcp")
     return tuple(dict.fromkeys(port for port in ports if port))[:PORTS_MAX]
 
 
 def _is_mapped(node: Node) -> bool:
-    """Whether we are found at an address of the router: one that we announce, though no interface here has it."""
+    """Return whether we are reached at a router's address: announced, but on no local interface."""
     if not node.config.port_map or node.config.announce:
         return False
     hosts = [host_of(address) for address in node.host.addresses() if is_public(address)]
@@ -160,7 +160,7 @@ def _is_mapped(node: Node) -> bool:
 
 
 def _is_ours(host: str) -> bool:
-    """Ask the kernel, which binds to addresses of this machine only. Nothing is sent."""
+    """Test by binding, which succeeds only for local addresses. Sends no traffic."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:

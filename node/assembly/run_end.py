@@ -23,7 +23,7 @@ _POLL_S: Final = 3.0
 
 
 class RunEnd:
-    """Of one phase of a run, which the node need not have entered yet."""
+    """Detects the end of one phase, which the node need not have entered yet."""
 
     def __init__(self, node: Node, run: RunSpec) -> None:
         self._node = node

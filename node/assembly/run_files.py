@@ -1,4 +1,4 @@
-"""The model and the text of the node's run as files: fetched from members where they are not here, and given to them."""
+"""Fetches a run's missing model and text files from members, and serves them to others."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 
 _AGAIN_S: Final = 2.0
 _PATIENCE_S: Final = 5.0
-"""Members that have just started are still reading what they are going to give."""
+"""Members that have just started are still reading the files that they will serve."""
 _DONORS_MAX: Final = 16
 _WHAT_HELPS: Final = {
     "model": "pass a local copy with --model DIR",
@@ -53,20 +53,20 @@ _WHAT_HELPS: Final = {
 
 
 class _NotNeededError(Exception):
-    """No member gives the text, and the run is over."""
+    """No member serves the text, and the run has finished."""
 
 
 class RunFiles:
-    """Of one run on this node.
+    """The files of one run on this node.
 
     Args:
-      run: with the place of its model.
-      told: of what is fetched just now, for people.
+      run: the run, with its model's local path.
+      told: called with a human-readable description of the current download.
     """
 
     def __init__(self, node: Node, run: RunSpec, *, told: Callable[[str], None]) -> None:
         self.problem = ""
-        """Why something is not here yet."""
+        """Why a file is still missing."""
         self.end = RunEnd(node, run)
         self._node = node
         self.run = run
@@ -81,7 +81,7 @@ class RunFiles:
     # --- from others ---
 
     async def fetch(self, codec: ComputeThread) -> None:
-        """Return when all is here that this node needs; waits for members that have it."""
+        """Fetch all files that this node needs, waiting for members that have them."""
         self._left_bytes, self._sparse = self._node.config.fetch_max_mb * 1_000_000, None
         fetcher = FileFetcher(self._node.caller, codec)
         model, data = self.run.model, self.run.data
@@ -102,7 +102,7 @@ class RunFiles:
         self.problem = ""
 
     async def fetch_stage(self, cut: Cut) -> None:
-        """Return when a pipeline stage's weights are here; waits for members that have them."""
+        """Fetch a pipeline stage's weights, waiting for members that have them."""
         if (sparse := self._sparse) is not None:
             progress = partial(self._progress, "model")
             try:
@@ -120,7 +120,7 @@ class RunFiles:
 
     @property
     def is_partial(self) -> bool:
-        """Whether the model folder lacks the weights of other stages."""
+        """Whether the model directory lacks the weights of other stages."""
         return self._sparse is not None and (self._folder / MODEL / PARTIAL_LIST).exists()
 
     async def _open_sparse(
@@ -171,7 +171,7 @@ class RunFiles:
     async def _get(
         self, fetcher: FileFetcher, path: Path, sha256: str, what: str, *, bytes_max: int
     ) -> None:
-        """Fetch one file, from whoever has it, sooner or later."""
+        """Fetch one file from any member, retrying until it succeeds."""
         bytes_max, progress = min(bytes_max, self._left_bytes), partial(self._progress, what)
         await self._retry(
             what, partial(fetcher.fetch, path, sha256, bytes_max=bytes_max, progress=progress)
@@ -220,7 +220,7 @@ class RunFiles:
     # --- for others ---
 
     async def give(self) -> None:
-        """Offer members what they may have: the model always, the text where the run is private, shared, or had it from members."""
+        """Serve the model, and the text if the run is private or the text is shared or downloaded."""
         node, data = self._node, self.run.data
         private = node.membership.run_key is not None
         try:

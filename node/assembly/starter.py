@@ -1,4 +1,4 @@
-"""Bring in training once the run is known: import torch in a thread, build the services, hand them to the supervisor."""
+"""Starts training once the run is known: imports torch in a thread, then supervises the services."""
 
 from __future__ import annotations
 
@@ -15,16 +15,12 @@ BuildServices: TypeAlias = Callable[[Node], Iterable[Service]]
 
 
 class TrainingStarter:
-    """A service that is over once training has begun. When it fails, say on a broken torch, status tells why."""
+    """Service that ends once training starts. Failures, e.g. a broken torch, appear in the status."""
 
     name = "starter"
 
     def __init__(self, node: Node, nursery: trio.Nursery, build: BuildServices) -> None:
-        """
-        Args:
-          nursery: where the services live.
-          build: may take seconds; called in a thread.
-        """
+        """Run the services in `nursery`. `build` may take seconds and is called in a thread."""
         self._node = node
         self._nursery = nursery
         self._build = build
@@ -48,7 +44,7 @@ class TrainingStarter:
             node.lifecycle.has_state(node.run.mode, "nothing to host")
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {}

@@ -1,7 +1,7 @@
-"""What `murmura status` shows, as plain data. The keys are an interface: added to, never renamed.
+"""The data behind `murmura status`. The keys are a stable interface: add keys, never rename them.
 
-Units are in the names; times are UTC. Everything comes from memory, so the answer takes a millisecond whatever the
-node is busy with.
+Key names include units, and times are UTC. Everything comes from memory, so a response takes a
+millisecond however busy the node is.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from murmura.protocols.shown import counted
 from murmura.swarm.mode import Progress
 
 SCHEMA_VERSION: Final = 1
-"""Raised when a key changes its meaning or goes away; new keys do not raise it."""
+"""Incremented when a key changes meaning or is removed, but not when one is added."""
 JOINING_IS_FINE_S: Final = 60.0
 """A node that has been looking for peers for longer than this is reported unhealthy."""
 
@@ -79,9 +79,9 @@ def build_status(node: Node, *, now_unix_s: float) -> dict[str, Any]:
 
 
 def unhealthy_reasons(node: Node) -> list[str]:
-    """Return why a person should look at this node; empty when it does what it should (protocols.health).
+    """Return the reasons why this node needs attention; empty if healthy (protocols.health).
 
-    For status, exit codes and logs. The watchdog asks for less: see node.assembly.liveness.
+    Used for status, exit codes and logs. The watchdog is less strict: see node.assembly.liveness.
     """
     progress, amendments = node.progress(), amendments_of(node)
     reasons = [
@@ -128,7 +128,7 @@ def one_line(node: Node) -> str:
 
 
 def _peers_text(node: Node) -> str:
-    """Say how many peers there are, or since when there is none."""
+    """Describe the peer count, or how long the node has been alone."""
     alone_s = node.lifecycle.alone_seconds
     if alone_s is None:
         return counted(node.lifecycle.snapshot.peers, "peer")
@@ -136,7 +136,7 @@ def _peers_text(node: Node) -> str:
 
 
 def _training_facts(progress: Progress) -> Iterator[str]:
-    """Yield how training goes in plain words, as far as it is known."""
+    """Yield the known training progress as readable phrases."""
     if progress.step is not None:
         yield f"step {progress.step}" + (f" of {progress.steps}" if progress.steps else "")
     if progress.loss is not None:

@@ -1,4 +1,4 @@
-"""Ask the members where they are, before an amendment is signed."""
+"""Surveys the members' positions before an amendment is signed."""
 
 from __future__ import annotations
 

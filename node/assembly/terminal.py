@@ -36,7 +36,7 @@ def replaces_log(effective: Effective) -> bool:
 
 
 def progress_line(progress: Progress, left_s: float | None) -> str:
-    """Return one line on how training goes."""
+    """Return a one-line summary of the training progress."""
     return " · ".join(_facts(progress, left_s))
 
 
@@ -70,10 +70,10 @@ def end_lines(
     suffix: str = ".safetensors",
     chats: bool = False,
 ) -> str:
-    """Return what a person wants to know once a run is trained: what it took, and where the model is.
+    """Return the summary of a finished run: what it took, and where the model is.
 
     Args:
-      suffix: of what is exported; a folder has none.
+      suffix: the export's file suffix; empty for a directory.
       chats: the model was trained in a chat format.
     """
     file = "".join(c if c.isalnum() or c in "-_" else "-" for c in name).strip("-") or "model"
@@ -99,7 +99,7 @@ def has_chat_format(run: RunSpec) -> bool:
 
 
 def first_lines(join: JoinCommand) -> Iterator[str]:
-    """Yield what helps at the start."""
+    """Yield the hints shown at startup."""
     if join.note:
         yield f"other peers join with `{join.text()}`, and `murmura invite` prints the invite"
         yield join.note
@@ -107,7 +107,7 @@ def first_lines(join: JoinCommand) -> Iterator[str]:
 
 
 def checkpoint_line(node: Node) -> str:
-    """Say what is on disk, once a node has stopped without losing state."""
+    """Describe the checkpoint on disk after a node has stopped without losing state."""
     if not node.checkpoints.enabled:
         return "no checkpoint was written, because checkpoints are turned off"
     stored, progress = node.checkpoints.status(), node.progress()

@@ -1,4 +1,4 @@
-"""Keep an eye on this machine's wall clock: notice that it was set, and compare it with the peers' again and again."""
+"""Monitors the wall clock: detects jumps, and periodically compares it with the peers' clocks."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from murmura.swarm.calls import CALL_FAILURES
 log = logging.getLogger(__name__)
 
 LOOK_EVERY_S: Final = 5.0
-"""At the two clocks of this machine. Until then peers may refuse what we announce."""
+"""Interval between checks of the two local clocks. After a jump, peers may reject our records."""
 COMPARE_EVERY_S: Final = 120.0
 COMPARE_SOON_S: Final = 10.0
-"""While our clock seems wrong: whoever puts it right is told so soon."""
+"""The comparison interval while our clock seems wrong, so that a fix shows quickly."""
 COMPARED_MAX: Final = 4
-"""Peers asked each time."""
+"""Peers queried per comparison."""
 ASK_S: Final = 10.0
 
 
 async def compare_clocks(node: Node, peer: PeerID) -> PublicStatus:
-    """Ask a peer for its status, and note its clock. Raises one of CALL_FAILURES."""
+    """Request a peer's status and record its clock. Raises one of CALL_FAILURES."""
     sent_s = node.clock.unix_s()
     answer = await node.caller.call(peer, STATUS_SERVICE, {}, deadline_s=ASK_S)
     status = public_status_untrusted(answer.message)
@@ -41,8 +41,6 @@ async def compare_clocks(node: Node, peer: PeerID) -> PublicStatus:
 
 
 class Timekeeping:
-    """The service that does it."""
-
     name = "clock"
 
     def __init__(self, node: Node) -> None:
@@ -52,7 +50,7 @@ class Timekeeping:
         self._last_set_by_s: float | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look and compare until cancelled."""
+        """Check and compare clocks until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._compare_regularly)
@@ -61,10 +59,10 @@ class Timekeeping:
                 await trio.sleep(LOOK_EVERY_S)
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
-        """Say how often this machine's clock was set since the node began."""
+        """Report how often the wall clock has jumped since the node started."""
         return {"times_set": self._times_set, "last_set_by_seconds": self._last_set_by_s}
 
     def _look(self) -> None:

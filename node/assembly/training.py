@@ -1,6 +1,6 @@
-"""Training as a service of the node: gives a mode what it works with, and puts it behind the supervisor.
+"""Training as a node service: builds a mode's context and runs the mode under the supervisor.
 
-Nothing here knows one mode from another, or loads torch: `node.modes` does, in a thread, once the run is known.
+This module is mode-agnostic and torch-free. `node.modes` loads the mode and torch in a thread.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ log = logging.getLogger(__name__)
 
 _MONITOR_S: Final = 1.0
 _LAST_CHECKPOINT_S: Final = 4.0
-"""Of a drain's time, at most. A checkpoint that needs longer gets overtime."""
+"""The most drain time reserved for the last checkpoint. A slower one gets overtime."""
 _STEP_SHARE: Final = 0.25
 """A step that takes more than this share of a drain's time is interrupted."""
 
@@ -132,11 +132,7 @@ def evidence_of(node: Node) -> EvidenceService:
 
 
 def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
-    """Return what a mode gets from the node.
-
-    Args:
-      run: the node's, with what only this machine knows of it.
-    """
+    """Return the context that a mode receives. `run` includes this machine's local details."""
     return RunContext(
         run=run or node.run,
         signer=node.signer,
@@ -161,7 +157,7 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
 
 
 def _options(node: Node) -> NodeOptions:
-    """Return the operator's options. A place that they do not allow gives way to that of downloads."""
+    """Return the operator's options. A disallowed data path is replaced with the download path."""
     wanted = dataclasses.replace(options_of(node.config), new_epoch=node.new_epoch)
     if refused_pattern(node.run, wanted) is None:
         return wanted
@@ -176,7 +172,7 @@ async def _founding(node: Node) -> bool:
 
 
 class TrainingService:
-    """A run's mode on this node."""
+    """Runs a mode on this node."""
 
     def __init__(self, node: Node, mode: Mode, files: RunFiles | None = None) -> None:
         self._node = node
@@ -274,7 +270,7 @@ class TrainingService:
         return store.history.diverged_at != before
 
     async def drain(self, deadline_s: float) -> None:
-        """Let the mode hand over, then write what this node still holds: what others have is worth less."""
+        """Let the mode hand over, then checkpoint what remains; replicated state matters less."""
         self._node.checkpoints.leave_with(self._mode.parts())
         if self._resources is not None:
             self._resources.interrupt(_STEP_SHARE * deadline_s)
@@ -290,7 +286,7 @@ class TrainingService:
                 )
 
     def progress(self) -> Progress:
-        """Say how training goes; O(1)."""
+        """Return the training progress in O(1)."""
         if problem := self._refused or self._files.problem:
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
@@ -319,7 +315,7 @@ class TrainingService:
         return [thread.activity for thread in threads]
 
     def status(self) -> dict[str, Any]:
-        """Return the mode's section: the facts that all modes have, then its own."""
+        """Return the mode's status section: the common fields, then its own."""
         progress = dataclasses.asdict(self.progress())
         return (
             progress

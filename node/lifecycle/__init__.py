@@ -1,1 +1,1 @@
-"""The life of a node: drain, pause, notices, duplicates of its identity."""
+"""Node lifecycle: draining, pausing, preemption notices and duplicate identity detection."""

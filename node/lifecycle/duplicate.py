@@ -1,15 +1,15 @@
-"""Whether another node runs with our identity, as far as the directory shows."""
+"""Detects from DHT records whether another node is running with our identity."""
 
 from __future__ import annotations
 
 import trio
 
 SEEN_S = 300.0
-"""As long as a record lives: the other one may be there for so long after it was seen last."""
+"""A record's TTL: the duplicate may still be running this long after it was last seen."""
 
 
 class DuplicateWatch:
-    """When the other one was seen last; and whether to look now rather than at the next turn."""
+    """Tracks when a duplicate was last seen, and whether an immediate check is due."""
 
     def __init__(self) -> None:
         self._seen_s: float | None = None
@@ -19,12 +19,12 @@ class DuplicateWatch:
         self._seen_s = trio.current_time()
 
     def look(self) -> None:
-        """Something is wrong that another node with our identity would explain."""
+        """Request an immediate check, after a failure that a duplicate identity would explain."""
         self.look_now.set()
 
     @property
     def problem(self) -> str | None:
-        """Why a person should look at this node, or None."""
+        """Return a warning for the operator, or None."""
         if self._seen_s is None or trio.current_time() - self._seen_s > SEEN_S:
             return None
         return (

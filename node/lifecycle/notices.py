@@ -1,7 +1,7 @@
-"""Asks the cloud whether this machine will be taken away, and drains when it says so: the shell of `protocols.notices`.
+"""Polls the cloud for preemption notices and drains on one: the I/O for `protocols.notices`.
 
-Only in a cloud that the firmware names, or that the settings name. A server that hangs, fails or redirects is told in
-`status`, and costs one thread; the node goes on.
+Active only if the firmware or the settings name a cloud. A metadata server that hangs, fails or
+redirects is reported in `status` and ties up one thread; the node keeps running.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ from murmura.protocols.notices import (
 log = logging.getLogger(__name__)
 
 ASK_EVERY_S: Final = 5.0
-"""Of half a minute's notice this leaves twenty seconds for the drain, and five for the rest."""
+"""With a 30 s notice, this leaves 20 s for the drain and 5 s for the rest."""
 ASK_S: Final = 3.0
 AFTER_S: Final = 5.0
-"""Of the time that a machine has left, for what comes after the drain: the last files, the children's end."""
+"""Time reserved after the drain for writing the last files and stopping child processes."""
 VAIN_MAX: Final = 12
-"""Questions without any answer, after which a cloud that nobody has named is left alone for `REST_S`."""
+"""Unanswered requests after which polling of an auto-detected cloud pauses for `REST_S`."""
 REST_S: Final = 3600.0
-"""Clusters often keep pods from the metadata server: there the kubelet's signal is the notice."""
+"""Clusters often block pods from the metadata server; there the kubelet's signal is the notice."""
 _DMI: Final = Path("/sys/class/dmi/id")
 
 
 def cloud_of(config: NodeConfig, dmi: Path = _DMI) -> Cloud | None:
-    """Return the cloud to ask, by the settings or, when these leave it open, by the firmware."""
+    """Return the cloud to poll: the configured one, or else the one that the firmware names."""
     if config.notices == "off":
         return None
     if config.notices != "auto":
@@ -60,11 +60,11 @@ def _read(path: Path) -> str:
 
 
 class Notices:
-    """Polls one cloud. Its object outlives restarts of its task, as all services do.
+    """Service that polls one cloud. Survives restarts of its task.
 
     Args:
-      address: where the metadata server is.
-      guessed: nobody has named the cloud, so a server that is out of reach is no fault.
+      address: the metadata server's address.
+      guessed: the cloud was auto-detected, so an unreachable server is not an error.
     """
 
     name = "notices"
@@ -82,16 +82,16 @@ class Notices:
         self._poll = NoticePoll(cloud)
         self._address = address
         self._asking = trio.CapacityLimiter(1)
-        """A thread that hangs is not followed by a second one."""
+        """Prevents starting a second thread while one hangs."""
         self._guessed = guessed
         self._problem = ""
         self._asked = 0
         self._in_vain = 0
-        """Questions in a row that nobody has answered."""
+        """Consecutive unanswered requests."""
         self._notice: str | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Ask until the cloud has announced something, or until cancelled."""
+        """Poll until a notice arrives or until cancelled."""
         task_status.started()
         while self._notice is None:
             await self._ask()
@@ -113,7 +113,7 @@ class Notices:
         await trio.sleep(REST_S)
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {
@@ -124,7 +124,7 @@ class Notices:
         }
 
     async def _ask(self) -> None:
-        """Ask one question. What goes wrong is noted, and told once."""
+        """Send one request. A failure is recorded and logged once."""
         problem = f"the metadata server does not answer within {ASK_S:g} s"
         with trio.move_on_after(ASK_S):
             try:
@@ -150,7 +150,7 @@ class Notices:
 
 
 def _request(address: str, question: Question) -> tuple[int, bytes]:
-    """Ask in a thread. Redirects are not followed, proxies are not used. Raises OSError, HTTPException."""
+    """Blocking request that ignores redirects and proxies. Raises OSError, HTTPException."""
     parts = urlsplit(address)
     connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=ASK_S)
     try:

@@ -1,7 +1,7 @@
-"""The shell of `protocols.pausing`: clocks, load, the file that a pause survives in, and what a pause does to this process.
+"""The I/O for `protocols.pausing`: clocks, CPU load, the persisted pause and its effects.
 
-A node that trains pauses by draining and then starting its own program anew in the same process (`node.assembly.daemon`): that
-alone gives back all memory and the device. The new one finds the file, joins as any node does, and waits with training.
+To pause, a training node drains and re-executes itself (`node.assembly.daemon`), the only way to
+release all memory and the device. It then reads the pause file, rejoins and defers training.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from murmura.protocols.schema import SchemaError, decode, encode
 log = logging.getLogger(__name__)
 
 FILE: Final = "pause.msgpack"
-"""In the state folder: a pause is the node's, whatever its run."""
+"""In the state directory, because a pause applies to the node across runs."""
 LOOK_EVERY_S: Final = 5.0
 HAND_OVER_S: Final = 60.0
-"""A pause may take longer than a drain: nobody takes the machine away."""
+"""A pause may take longer than a drain, since the machine is not being preempted."""
 
 
 class PausingService:
-    """Watches for reasons to pause. Its object outlives restarts of its task, as all services do."""
+    """Service that watches for reasons to pause. Survives restarts of its task."""
 
     name = "pausing"
 
@@ -51,17 +51,17 @@ class PausingService:
         )
         self._because: str | None = None
         self._looked: tuple[float, float, float] | None = None
-        """When load was looked at last, the processor seconds of the machine by then, and ours."""
+        """The last load sample: its time, the machine's CPU seconds, and our own CPU seconds."""
         self._measures = config.schedule_idle_load is not None
         self._hand_over_s = max(HAND_OVER_S, config.drain_s)
         self.may_train = trio.Event()
-        """Set while nothing speaks against training; a new one takes its place at a pause that comes before it began."""
+        """Set while training is allowed. Replaced if a pause arrives before training starts."""
         self.training_begun = False
         self.embedded = False
-        """The process is somebody else's, so it cannot be replaced."""
+        """The process belongs to a user's program, so it cannot be re-executed."""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Look every few seconds, until cancelled."""
+        """Poll every few seconds until cancelled."""
         self._look()
         task_status.started()
         while True:
@@ -69,7 +69,7 @@ class PausingService:
             self._look()
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         until = self._core.kept.until_unix_s
@@ -80,7 +80,7 @@ class PausingService:
         }
 
     def pause(self, for_s: float | None) -> dict[str, Any]:
-        """Pause because the owner says so. Raises NodeError when that cannot be kept for the next start."""
+        """Pause at the operator's request. Raises NodeError if that cannot be persisted."""
         if self.embedded:
             raise NodeError("this node runs inside a script: end the script instead")
         self._core.ask(None if for_s is None else unix_s() + for_s)
@@ -89,7 +89,7 @@ class PausingService:
         return self.status()
 
     def resume(self) -> dict[str, Any]:
-        """Train again, unless the schedule speaks against it. Raises NodeError."""
+        """Resume training unless the schedule forbids it. Raises NodeError."""
         was_paused = self._because is not None
         self._core.take_back()
         self._keep()
@@ -123,7 +123,7 @@ class PausingService:
         self._act()
 
     def _act(self) -> None:
-        """Make the node what it should be. A node that leaves is left alone."""
+        """Pause or resume the node as required, unless it is shutting down."""
         if not self._lifecycle.takes_work or self.embedded:
             self.may_train.set()
             return
@@ -138,7 +138,7 @@ class PausingService:
             self._lifecycle.paused(self._because)
 
     def _others_cores(self) -> float | None:
-        """Return how many cores other programs kept busy since the last look."""
+        """Return how many cores other programs have used since the last sample."""
         if not self._measures:
             return None
         now_s, all_s, ours_s = trio.current_time(), cores_busy(), usage().cpu_seconds
@@ -152,7 +152,7 @@ class PausingService:
 
 
 def _read(path: Path) -> Kept:
-    """Return what a former life has kept. A file that cannot be read pauses nothing: a volunteer notices, and asks again."""
+    """Load the stored pause. An unreadable file means no pause; the operator can pause again."""
     try:
         return decode(Kept, unpack_untrusted(path.read_bytes()))
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""The shell of `protocols.lifecycle`: gives the core its clock and carries out what it decides."""
+"""The I/O for `protocols.lifecycle`: supplies the clock and executes the core's decisions."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ log = logging.getLogger(__name__)
 
 
 class NodeLifecycle:
-    """The node's one state machine. Services report to it; the daemon waits on its events.
+    """The node's state machine. Services report to it, and the daemon waits on its events.
 
     Args:
-      drain_s: the deadline of a drain that names none: a signal's.
-      on_change: told of every new state, for the supervisor's status line.
+      drain_s: the default drain timeout, used for signals.
+      on_change: called with each new state, for the supervisor's status line.
     """
 
     def __init__(
@@ -55,16 +55,16 @@ class NodeLifecycle:
         self._behind: dict[str, str] = {}
         self.drain_asked = trio.Event()
         self.drain_s = drain_s
-        """Seconds the drain may take; a `drain` command may have set another number than the settings."""
+        """The drain timeout in seconds. A `drain` command may override the configured value."""
         self.starts_again = False
-        """It drains only to pause: the process goes on as a new one, unless it is asked to leave meanwhile."""
+        """The drain is for a pause: the process re-executes unless told to exit meanwhile."""
         self.leave_asked = trio.Event()
         self.redial = trio.Event()
-        """Set when everybody we know should be dialled at once; the joining service replaces it by a new one."""
+        """Set to redial all known peers now. The joining service then replaces the event."""
 
     @property
     def snapshot(self) -> LifecycleSnapshot:
-        """The state; of one that lasts until something is here, the reason says what that is just now."""
+        """The current state. While syncing, the reason names what is being fetched."""
         snapshot = self._core.snapshot
         if snapshot.state is not LifecycleState.SYNCING or not self._behind:
             return snapshot
@@ -78,13 +78,13 @@ class NodeLifecycle:
 
     @property
     def alone_seconds(self) -> float | None:
-        """For how long there has been no peer; None while there is one."""
+        """Seconds without any peer; None while there is one."""
         since_s = self._core.alone_since_s
         return None if since_s is None else trio.current_time() - since_s
 
     @property
     def takes_work(self) -> bool:
-        """False from the moment a drain is asked for."""
+        """False once a drain has been requested."""
         return self.snapshot.state not in (LifecycleState.DRAINING, LifecycleState.LEFT)
 
     def started(self) -> None:
@@ -92,7 +92,7 @@ class NodeLifecycle:
         self._handle(Started(trio.current_time()))
 
     def joined(self, reason: str) -> None:
-        """A peer answered, or we begin a swarm."""
+        """Report that a peer responded, or that this node starts a new swarm."""
         self._handle(Joined(trio.current_time(), reason))
 
     def needs_state(self, service: str, reason: str) -> None:
@@ -101,31 +101,31 @@ class NodeLifecycle:
         self._handle(FellBehind(trio.current_time(), f"{service}: {reason}"))
 
     def has_state(self, service: str, reason: str) -> None:
-        """`service` holds what it needs; the node is synced once all of them say so."""
+        """Report that `service` has its state. The node is synced once all services do."""
         self._behind.pop(service, None)
         if not self._behind:
             self._handle(Synced(trio.current_time(), f"{service}: {reason}"))
 
     def peers_counted(self, count: int) -> None:
-        """How many live connections there are; reported regularly, since isolation is an absence."""
+        """Report the live connection count. Called periodically, as isolation raises no event."""
         self._handle(PeersCounted(trio.current_time(), count))
 
     def paused(self, reason: str) -> None:
-        """The owner has the machine. Reported again and again, also when nothing changes."""
+        """Report that the node is paused. Called repeatedly, even if nothing has changed."""
         self._handle(Paused(trio.current_time(), reason))
 
     def resumed(self, reason: str) -> None:
-        """The owner gives the machine again; says nothing to a node that was not paused."""
+        """Report that the pause has ended. A no-op if the node was not paused."""
         self._handle(Resumed(trio.current_time(), reason))
 
     def drain(self, reason: str, deadline_s: float | None = None) -> None:
-        """Leave in good order. Asked twice, nothing changes: only `leave` is quicker. One that drains to pause leaves."""
+        """Shut down gracefully, even if draining to pause. Idempotent; only `leave` is faster."""
         self.starts_again = False
         seconds = self.drain_s if deadline_s is None else deadline_s
         self._handle(DrainAsked(trio.current_time(), reason, seconds))
 
     def drain_to_pause(self, reason: str, deadline_s: float) -> None:
-        """Let go of everything in good order, to start again as a node that rests."""
+        """Release everything gracefully, then restart as a paused node."""
         self.drain_to_restart(f"to pause: {reason}", deadline_s)
 
     def drain_to_restart(self, reason: str, deadline_s: float) -> None:
@@ -134,11 +134,11 @@ class NodeLifecycle:
         self.starts_again = True
 
     def drained(self) -> None:
-        """Every service has let go."""
+        """Report that every service has drained."""
         self._handle(Drained(trio.current_time()))
 
     def leave(self, reason: str) -> None:
-        """Leave at once."""
+        """Exit immediately."""
         self.starts_again = False
         self._handle(LeaveAsked(trio.current_time(), reason))
 

@@ -1,1 +1,1 @@
-"""Whom this node hears, and whom it has reason not to."""
+"""Access control: the allowlist, bans, evidence of misbehavior and the peer filter."""

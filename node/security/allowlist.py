@@ -1,4 +1,4 @@
-"""The guest list of a run that has one: kept in the run's folder, handed on to everybody, and asked before anybody is heard."""
+"""A restricted run's allowlist: stored with the run, gossiped, and checked for every peer."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ log = logging.getLogger(__name__)
 FILE: Final = "guests.msgpack"
 LOOK_EVERY_S: Final = 2.0
 AGAIN_S: Final = 30.0
-"""Between two introductions to the same peer, while nothing has changed. Who has no list yet asks at each look."""
+"""Interval between exchanges with a peer if the list is unchanged; every poll if we have none."""
 KNOCKS_MAX: Final = 16
 _ASK_S: Final = 10.0
 _SHORT: Final = Limits(header_bytes_max=32 * 1024, body_bytes_max=0, tensors_max=0)
 
 
 class Allowlist:
-    """The service that knows whom the owner lets in. Its object outlives restarts of its task, as all services do.
+    """Service that tracks the peers admitted by the run's owner. Survives restarts of its task.
 
     Args:
-      host: one that also hears those who are not on the list: they have to introduce themselves.
+      host: must also accept unlisted peers, so that they can introduce themselves.
     """
 
     name = ALLOWLIST_SERVICE
@@ -59,14 +59,14 @@ class Allowlist:
         self._signer = signer
         self.host = host
         self.access = Access()
-        """From amendments. An allowlist there replaces the guest list."""
+        """Set by amendments. An allowlist there overrides this one."""
         self._list: SignedAllowlist | None = None
         self._is_read = self._is_damaged = False
         self._met_s: dict[PeerID, float] = {}
-        """When each was told of the newest list."""
+        """When each peer was sent the newest list."""
         self._refused_by: set[PeerID] = set()
         self.knocking: dict[PeerID, None] = {}
-        """Who would like to take part, the newest last."""
+        """Peers requesting admission, newest last."""
         self._changed = trio.Event()
         run, run_key = membership.run_id, membership.run_key
         self._caller = Caller(host, hello=Hello(run=run), run_key=run_key, guard=guard, rates=rates)
@@ -78,18 +78,18 @@ class Allowlist:
 
     @property
     def owner(self) -> PeerID | None:
-        """Who writes the list; None where everybody may take part, or while the run is not known."""
+        """The peer that signs the list; None if the run is open or not yet known."""
         spec = self._membership.spec
         owner = spec.security.owner if spec is not None else ""
         return PeerID.from_text(owner) if owner else None
 
     @property
     def peers(self) -> tuple[PeerID, ...]:
-        """Those on the list."""
+        """The allowlisted peers."""
         return known.peers if (known := self._known()) is not None else ()
 
     def refuses(self, peer: PeerID) -> bool:
-        """Tell whether a peer may take no part. Who has not seen a list yet goes by its invite."""
+        """Return whether a peer is excluded. Until a list arrives, the invite decides."""
         if self.access.allowlist is not None or peer in self.access.banned:
             return peer != self._signer.peer_id and self.access.refuses(peer)
         owner = self.owner
@@ -102,7 +102,7 @@ class Allowlist:
 
     @property
     def problem(self) -> str:
-        """What keeps this node out, for a person; empty when nothing does."""
+        """A human-readable reason why this node is excluded, or an empty string."""
         me = self._signer.peer_id
         known = self._known()
         is_in = known is not None and me in known.peers and self.owner not in self._refused_by
@@ -145,7 +145,7 @@ class Allowlist:
     # --- the service ---
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Hand the list on, and take newer ones, until cancelled."""
+        """Gossip the list and accept newer versions until cancelled."""
         await self._endpoints.open({ALLOWLIST_SERVICE: Endpoint(self._answer)})
         async with trio.open_nursery() as nursery:
             await nursery.start(self._caller.run)
@@ -159,7 +159,7 @@ class Allowlist:
                     await self._meet_all()
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {"guests": len(self.peers), "knocking": len(self.knocking)}
@@ -175,7 +175,7 @@ class Allowlist:
                     nursery.start_soon(self._meet, peer)
 
     async def _meet(self, peer: PeerID) -> None:
-        """Show a peer our list, and take its own. Who is on neither is hung up on; it may knock again."""
+        """Exchange lists with a peer, and disconnect it if it is unlisted. It may retry."""
         said = encode(Introduction(known=self._shown_to(peer)))
         try:
             answer = await self._caller.call(peer, ALLOWLIST_SERVICE, said, deadline_s=_ASK_S)
@@ -200,7 +200,7 @@ class Allowlist:
         return Answer(encode(Introduction(known=self._shown_to(peer), heard=not refused)))
 
     def _take(self, said: Introduction) -> None:
-        """Keep a list that is newer than ours. Raises RemoteProtocolError for one that the owner has not signed."""
+        """Store a newer list. Raises RemoteProtocolError if the owner has not signed it."""
         owner, known, found = self.owner, self._known(), said.known
         if owner is None or found is None or (known and found.number <= known.number):
             return
@@ -222,7 +222,7 @@ class Allowlist:
         write_atomically(self._path, bytes(msgpack.packb(encode(found))))
 
     def _read(self) -> SignedAllowlist | None:
-        """Return the list of a former life. With a damaged one, only the owner is heard until a member sends it."""
+        """Load the stored list. If it is corrupt, only the owner is allowed until a member resends it."""
         try:
             found = decode(SignedAllowlist, unpack_untrusted(self._path.read_bytes()))
         except FileNotFoundError:

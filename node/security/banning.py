@@ -1,4 +1,4 @@
-"""The node's bans: kept in the state folder, and enforced on those who are connected already."""
+"""Peer bans, persisted in the state directory and enforced on existing connections."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from murmura.protocols.schema import SchemaError, Size, decode, encode
 log = logging.getLogger(__name__)
 
 FILE: Final = "bans.msgpack"
-"""In the state folder: a ban is the node's, whatever its run."""
+"""In the state directory, because bans apply to the node across runs."""
 LOOK_EVERY_S: Final = 10.0
-"""Who is banned may connect again; it gets nothing but the connection, and not for long."""
+"""A banned peer can reconnect, but is not served and is dropped within this interval."""
 
 
 class Banning:
-    """The service that keeps banned peers away. Its object outlives restarts of its task, as all services do.
+    """Service that disconnects banned peers. Survives restarts of its task.
 
     Args:
-      host: the transport itself, which names banned peers as well.
+      host: the unfiltered transport, which also lists banned peers.
     """
 
     name = "bans"
@@ -42,21 +42,21 @@ class Banning:
         self._bans = Bans(_read(self._path))
         self._changed = trio.Event()
         self.problem = ""
-        """Why the others do not hear this node, when they have evidence against it."""
+        """Why other peers ignore this node, if they have evidence against it."""
 
     def is_banned(self, peer: PeerID) -> bool:
         return self._bans.is_banned(peer, self._unix_s())
 
     def live(self) -> Sequence[Ban]:
-        """Return the bans that have not ended; not the pardons."""
+        """Return the unexpired bans, excluding lifted ones."""
         return [ban for ban in self._bans.live(self._unix_s()) if not ban.pardoned]
 
     def ban(self, peer: PeerID, reason: str, *, for_s: float = BAN_S, proof: bytes = b"") -> bool:
-        """Hear a peer no more; False when evidence is no news. Raises NodeError when it holds for this life of the node only."""
+        """Ban a peer; False if the evidence is not new. Raises NodeError if not persisted."""
         return self._add(peer, reason, for_s, proof=proof)
 
     def pardon(self, peer: PeerID) -> bool:
-        """Hear a peer again, whatever evidence there is; False when it was not banned. Raises NodeError as `ban` does."""
+        """Unban a peer despite any evidence; False if not banned. Raises NodeError like `ban`."""
         return self.is_banned(peer) and self._add(peer, "", BAN_S, pardoned=True)
 
     def _add(
@@ -75,7 +75,7 @@ class Banning:
         return True
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Hang up on banned peers until cancelled."""
+        """Disconnect banned peers until cancelled."""
         task_status.started()
         while True:
             for peer in await self._host.peers():
@@ -86,14 +86,14 @@ class Banning:
             self._changed = trio.Event()
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {"banned": len(self.live())}
 
 
 def _read(path: Path) -> Sequence[Ban]:
-    """Return what a former life has kept. A damaged file is told, and costs the bans: the node can do without."""
+    """Load the stored bans. A corrupt file is logged and ignored, which loses the bans."""
     shape: Any = Annotated[tuple[Ban, ...], Size(0, BANS_MAX)]
     try:
         kept: Sequence[Ban] = decode(shape, unpack_untrusted(path.read_bytes()))

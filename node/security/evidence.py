@@ -1,6 +1,6 @@
-"""Evidence that a peer of a verified run has lied: it is banned here, and all others hear of it.
+"""Evidence against Byzantine peers in a verified run: ban them locally and notify all members.
 
-Who finds evidence publishes it on the run's topic. Whoever was not there then asks members for what they have.
+Evidence is published on the run's topic. Peers that missed it request it from members later.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ log = logging.getLogger(__name__)
 
 EVIDENCE_SERVICE: Final = "evidence"
 KEPT_MAX: Final = 256
-"""Proofs in memory, for those who come later; the bans themselves are on the disk."""
+"""Proofs kept in memory for peers that join later. The bans themselves are on disk."""
 ANSWER_BYTES_MAX: Final = 48 * 1024
-"""Of the newest proofs, in one answer."""
+"""Size limit of one response, which holds the newest proofs."""
 ASK_EVERY_S: Final = 300.0
 ASKED_MAX: Final = 3
 ASK_S: Final = 10.0
 WEIGH_EVERY_S: Final = 10.0
 STRANGER_BANS_MAX: Final = BANS_MAX // 2
-"""With this many bans, keys that are no judges get no more: anybody can make such keys."""
+"""Beyond this many bans, only judges are banned, since anyone can create other keys."""
 _Proofs: TypeAlias = dict[bytes, tuple[bytes, Proven]]
 _SMALL: Final = Limits(header_bytes_max=4096, body_bytes_max=0, tensors_max=0)
 
 
 @dataclass(frozen=True, slots=True)
 class KnownEvidence:
-    """What a member answers who is asked for evidence."""
+    """The response to an evidence request."""
 
     evidence: Annotated[
         tuple[Annotated[bytes, Size(1, EVIDENCE_BYTES_MAX)], ...], Size(0, KEPT_MAX)
@@ -53,11 +53,11 @@ class KnownEvidence:
 
 
 class EvidenceService:
-    """One run's, on one node."""
+    """Collects and distributes the evidence of one run."""
 
     name = EVIDENCE_SERVICE
     judges: Callable[[], Collection[PeerID]] = staticmethod(tuple)
-    """Return the peers of the run whose verdicts count, as far as this node knows; set once its mode is there."""
+    """Return the known peers whose verdicts count. Set once the mode exists."""
     is_judge: Callable[[PeerID], bool] = staticmethod(lambda peer: False)
     """Tell whether the run's state makes a peer a judge, even if it is absent or banned."""
 
@@ -79,16 +79,16 @@ class EvidenceService:
         self._topic = key_of_run(run, EVIDENCE_SERVICE)
         self._banning = banning
         self._known: _Proofs = {}
-        """By hash, the oldest first."""
+        """Keyed by hash, oldest first."""
         self._weighed: _Proofs = {}
-        """By hash: judgements by too few judges. Whoever has just come knows hardly any of them."""
+        """Verdicts with too few judges, by hash. A peer that has just joined knows few judges."""
         self._publish, self._published = trio.open_memory_channel[bytes](KEPT_MAX)
         self._endpoints = Endpoints(
             host, run, run_key=run_key, guard=caller.guard, rates=rates, limits=_SMALL
         )
 
     def found(self, raw: bytes) -> None:
-        """Take evidence that this node has found itself, and tell the others."""
+        """Record and publish evidence that this node found."""
         try:
             is_news = self._take(raw)
         except RemoteProtocolError as error:
@@ -101,7 +101,7 @@ class EvidenceService:
                 log.warning("evidence is not published: the queue is full")
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Hear, answer and ask until cancelled."""
+        """Receive, serve and request evidence until cancelled."""
         await self._endpoints.open({EVIDENCE_SERVICE: Endpoint(self._answer)})
         async with trio.open_nursery() as nursery:
             if self._owns_caller:
@@ -116,7 +116,7 @@ class EvidenceService:
                 await trio.sleep(ASK_EVERY_S)
 
     async def drain(self, deadline_s: float) -> None:
-        """Nothing is held here."""
+        """Nothing to drain."""
 
     def status(self) -> dict[str, Any]:
         return {"known": len(self._known)}
@@ -131,7 +131,7 @@ class EvidenceService:
             await self._host.publish(self._topic, raw)
 
     async def _ask(self, peer: PeerID) -> None:
-        """Take what a member knows."""
+        """Fetch a member's evidence."""
         try:
             answer = await self._caller.call(peer, EVIDENCE_SERVICE, {}, deadline_s=ASK_S)
         except CALL_FAILURES as error:
@@ -164,7 +164,7 @@ class EvidenceService:
             log.debug("no evidence: peer=%s reason=%s", peer, error.reason)
 
     def _take(self, raw: bytes) -> bool:
-        """Ban whom this proves to have lied, if that is enough; False when it says nothing new. Raises RemoteProtocolError."""
+        """Ban the accused if the proof suffices; False if not new. Raises RemoteProtocolError."""
         proven = examine_untrusted(raw, self._run, verify_signature)
         if proven.proof in self._known or proven.proof in self._weighed:
             return False
@@ -173,12 +173,12 @@ class EvidenceService:
         return is_news or not proven.voters <= voters
 
     def _voters(self, liar: PeerID) -> frozenset[PeerID]:
-        """Return who has judged this peer, by all evidence that is here: each member publishes what it knew by then."""
+        """Return the voters against a peer across all evidence, as each proof may list only some."""
         known = (*self._known.values(), *self._weighed.values())
         return frozenset().union(*(proven.voters for _, proven in known if proven.liar == liar))
 
     def _weigh(self, raw: bytes, proven: Proven) -> bool:
-        """Ban the liar when enough peers stand behind it; True when that is news here."""
+        """Ban the accused if enough peers back the proof; True if that is new to this node."""
         # A node that has found few members yet must not take those few for the whole run.
         judges = {*self.judges(), *filter(self.is_judge, proven.members)}
         binds = proven.binds(judges, self._voters(proven.liar))
@@ -216,7 +216,7 @@ class EvidenceService:
         return not proven.voters or bool(proven.voters.intersection(judges).difference(*known))
 
     def _ranked(self, kept: _Proofs) -> list[tuple[bytes, Proven]]:
-        """Return the proofs by rising importance: strangers' first, then by age."""
+        """Return the proofs by rising importance: non-members' first, then by age."""
         judges = self.judges()
         return sorted(kept.values(), key=lambda entry: self._involves_judge(entry[1], judges))
 

@@ -1,6 +1,6 @@
-"""The outside world without those who are banned, or no guests of the run: they are not dialled, not called, not answered, not read of.
+"""Host and DHT wrappers that block all traffic and records of banned or non-allowlisted peers.
 
-It stands between the transport and the rest of the node, so nothing that speaks with peers can forget to ask.
+They sit between the transport and the rest of the node, so no caller can skip the check.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _WHY: Final = (
 
 
 class FilteredHost:
-    """Implements protocols.ports.Host over another one."""
+    """A protocols.ports.Host that wraps another and filters its peers."""
 
     def __init__(self, host: Host, is_banned: IsBanned) -> None:
         self._host = host
@@ -76,7 +76,7 @@ class FilteredHost:
 
 
 class _FilteredNotices:
-    """What is published on a topic. No async generator: one that is left before its end complains."""
+    """Iterates over a topic's messages. Not an async generator, which warns if abandoned early."""
 
     def __init__(self, notices: AsyncIterator[Notice], is_banned: IsBanned) -> None:
         self._notices = notices
@@ -93,7 +93,7 @@ class _FilteredNotices:
 
 
 class FilteredDirectory:
-    """Implements protocols.ports.Directory over another one."""
+    """A protocols.ports.Directory that wraps another and filters its records."""
 
     def __init__(self, directory: Directory, is_banned: IsBanned) -> None:
         self._directory = directory
