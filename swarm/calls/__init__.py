@@ -1,6 +1,6 @@
-"""Calls between nodes: requests with one answer and one-way casts, over the Host port. Needs trio, not torch.
+"""RPC between nodes over the Host port: request-response calls and one-way casts. Torch-free.
 
-Specified in protocols/README.md, sections "Frames", "Handshake" and "Calls".
+Uses trio. Specified in protocols/README.md, sections "Frames", "Handshake" and "Calls".
 """
 
 from typing import Final
@@ -24,7 +24,7 @@ from murmura.swarm.calls.traffic import Traffic
 CALL_FAILURES: Final = (
     CallError, CallTimeoutError, PeerUnreachableError, RemoteProtocolError, StreamClosedError,
 )  # fmt: skip
-"""Every way in which a call, or what it was answered, can come to nothing for a reason that is not ours."""
+"""All errors by which a call or its response can fail through no fault of this node."""
 
 __all__ = [
     "CALL_FAILURES",

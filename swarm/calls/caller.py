@@ -1,4 +1,4 @@
-"""The client half: calls that get one answer, and casts that get none."""
+"""The RPC client: calls, which get one response, and casts, which get none."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _SWEEP_S: Final = 15.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallerStatistics:
-    """What this node asked of others since it started."""
+    """Counters of outgoing requests since the node started."""
 
     services: Mapping[str, Traffic]
     streams_open: int
@@ -46,9 +46,9 @@ class CallerStatistics:
 
 @formerly(lulls="call_pauses")
 class Caller:
-    """Calls services of peers in the name of one Hello. Used from the event loop only.
+    """Calls peers' services under one Hello. Use only from the event loop.
 
-    Calls work at once; casts need `run` to be running in a nursery.
+    Calls work immediately; casts need `run` to be running in a nursery.
     """
 
     def __init__(
@@ -65,20 +65,19 @@ class Caller:
         idle_s_max: float = 60.0,
         casts_waiting_max: int = 256,
     ) -> None:
-        """
-        Args:
-          hello: says which run we belong to; its `proof` is filled in for every stream when there is a `run_key`.
-          guard: where peers that break the protocol are counted; the node's one Guard.
-          call_pauses: the node's, where it has more callers than this one.
-          idle_s_max: an unused stream is closed after this; must be shorter than the services' own limit.
-          casts_waiting_max: per peer and service; further casts are dropped and counted.
+        """Args:
+        hello: Identifies our run. With a `run_key`, its `proof` is filled in for each stream.
+        guard: The node's shared Guard, which counts protocol violations.
+        call_pauses: The node's shared instance, if it has several callers.
+        idle_s_max: Idle timeout of a stream. Must be shorter than that of the services.
+        casts_waiting_max: Queue size per peer and service. Further casts are dropped and counted.
         """
         self._host = host
         self._hello = hello
         self._run_key = run_key
         self._limits = limits or Limits()
         self.guard = guard or Guard()
-        """Counts the faults that callers find in answers."""
+        """Counts the protocol violations found in responses."""
         self._rates = rates
         self._call_pauses = call_pauses or CallPauses()
         self._traffic = TrafficTable()
@@ -111,7 +110,7 @@ class Caller:
             await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the streams that no call uses. `run` does it at its end."""
+        """Close the idle streams. `run` does this on exit."""
         await self._pool.close_idle(older_than_s=-1.0)
 
     async def call(
@@ -125,20 +124,20 @@ class Caller:
         into: Sequence[memoryview] = (),
         rate_min: float = math.inf,
     ) -> Answer:
-        """Ask one peer and wait for its answer, at most `deadline_s` seconds from now.
+        """Call a peer and wait up to `deadline_s` seconds for the response.
 
         The tensors' memory must not change until this returns or raises.
 
         Args:
-          into: where the tensors of the answer are received; one of another size breaks the protocol. Nothing: new memory.
-          rate_min: the deadline is extended while this many bytes per second move (`ProgressDeadline`).
+          into: Buffers for the response tensors; allocated if omitted. A size mismatch is a violation.
+          rate_min: Bytes per second at which progress extends the deadline (`ProgressDeadline`).
 
         Raises:
-          CallError: the peer said no, or this stream was refused.
-          CallTimeoutError: no answer in time; whether the request was carried out is unknown.
-          StreamClosedError: the stream broke before the answer came; likewise unknown.
-          PeerUnreachableError: no stream could be opened; the request was not carried out.
-          RemoteProtocolError: the answer broke the protocol; counted against the peer already.
+          CallError: The peer refused the request or the stream.
+          CallTimeoutError: No response in time. The request may or may not have been executed.
+          StreamClosedError: The stream broke before the response. The outcome is also unknown.
+          PeerUnreachableError: No stream could be opened. The request was not executed.
+          RemoteProtocolError: The response violated the protocol. Already counted against the peer.
         """
         traffic = self._traffic.of(service)
         traffic.calls += 1
@@ -166,16 +165,16 @@ class Caller:
         return self._pool.is_full(peer)
 
     async def cast(self, peer: PeerID, service: str, message: Any) -> None:
-        """Send one message that gets no answer. Never waits for the network.
+        """Send a one-way message. Never waits for the network.
 
-        Casts to one (peer, service) arrive in order, or not at all: when the peer does not read, or cannot be reached,
-        they are dropped and counted.
+        Casts to one (peer, service) arrive in order or not at all. They are dropped and counted if
+        the peer is unreachable or does not read.
         """
         self.cast_nowait(peer, service, message)
         await trio.lowlevel.checkpoint()
 
     def cast_nowait(self, peer: PeerID, service: str, message: Any) -> None:
-        """Like `cast`, from a function that is not async. `message` is plain data or a dataclass."""
+        """Synchronous version of `cast`. `message` is plain data or a dataclass."""
         self._outboxes.put(peer, service, encode(message))
 
     def statistics(self) -> CallerStatistics:
@@ -214,7 +213,7 @@ class Caller:
         tensors: Sequence[WireTensor],
         on_slice: Callable[[int], None] | None,
     ) -> PooledChannel:
-        """Send a request on a channel that is taken for it, and return that."""
+        """Acquire a channel, send a request on it and return the channel."""
         for fresh in (False, True):
             pooled = await self._pool.take(peer, service, fresh=fresh)
             pooled.channel.on_slice = on_slice
@@ -236,9 +235,9 @@ class Caller:
         message: Any,
         tensors: Sequence[WireTensor] = (),
     ) -> None:
-        """Send a frame, on a new stream together with our HELLO.
+        """Send a frame, preceded by our HELLO on a new stream.
 
-        A large body waits for the welcome: being refused then costs a round trip and not an upload.
+        A large body waits for the welcome, so that a refusal costs a round trip and not an upload.
         """
         lead, pooled.lead = pooled.lead, b""
         if lead and sum(tensor.data.nbytes for tensor in tensors) > SMALL_BYTES:
@@ -262,7 +261,7 @@ class Caller:
         return Answer(head.message, await pooled.channel.receive_body(head, into))
 
     async def _receive_welcome(self, pooled: PooledChannel) -> None:
-        """Read what the peer says to our HELLO, once per stream."""
+        """Read the peer's reply to our HELLO, once per stream."""
         if pooled.welcomed:
             return
         head = await pooled.channel.receive_head()
@@ -315,7 +314,7 @@ class Caller:
 
 
 class _RefusedRequest(Exception):
-    """The peer refused this request, not the stream: the channel stays good for the next."""
+    """The peer refused the request but not the stream, so the channel can be reused."""
 
     def __init__(self, error: CallError) -> None:
         super().__init__()

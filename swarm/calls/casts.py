@@ -1,4 +1,4 @@
-"""Casts on their way out: one bounded queue and one stream per (peer, service), so that they arrive in order."""
+"""Outgoing casts: one bounded queue and stream per (peer, service), which preserves their order."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from murmura.swarm.calls.traffic import TrafficTable
 log = logging.getLogger(__name__)
 
 _PROBLEMS_KEPT: Final = 1024
-"""Last reasons remembered, so that a repeated one is not logged again."""
+"""Number of recent failure reasons remembered to avoid logging repeats."""
 
 CastOver = Callable[[PooledChannel | None, PeerID, str, Any], Awaitable[PooledChannel]]
-"""(channel so far, peer, service, message) -> channel from now on."""
+"""(current channel, peer, service, message) -> channel to use next."""
 
 
 class Outboxes:
-    """All queues of one Caller. A queue lives while it has casts, and `idle_s_max` longer with its stream."""
+    """A Caller's cast queues. A queue and its stream are closed after `idle_s_max` without casts."""
 
     def __init__(
         self,
@@ -37,10 +37,9 @@ class Outboxes:
         send_s_max: float = 20.0,
         unreachable: Callable[[PeerID], None] = lambda peer: None,
     ) -> None:
-        """
-        Args:
-          unreachable: told of a peer to which no stream could be opened.
-          send_s_max: a cast that is not taken by then is dropped, with those behind it.
+        """Args:
+        unreachable: Called with a peer to which no stream could be opened.
+        send_s_max: Send timeout. On expiry, the cast and those queued behind it are dropped.
         """
         self._cast_over = cast_over
         self._traffic = traffic
@@ -64,7 +63,7 @@ class Outboxes:
         self._closed = False
 
     def close(self) -> None:
-        """Drop what has not been sent, and from now on everything."""
+        """Drop all unsent and future casts."""
         self._nursery = None
         self._closed = True
         self._queues.clear()
@@ -89,7 +88,7 @@ class Outboxes:
     async def _send_all(
         self, peer: PeerID, service: str, waiting: trio.MemoryReceiveChannel[Any]
     ) -> None:
-        """Send what is queued, in order, until nothing came for a while."""
+        """Send queued casts in order until the idle timeout."""
         pooled: PooledChannel | None = None
         try:
             while True:
@@ -114,7 +113,7 @@ class Outboxes:
         message: Any,
         waiting: trio.MemoryReceiveChannel[Any],
     ) -> PooledChannel | None:
-        """Send one cast. On failure drop it and those behind it: they are old by the time the peer is back."""
+        """Send one cast. On failure, drop the whole queue: it is stale by the time the peer returns."""
         try:
             with trio.fail_after(self._send_s_max):
                 pooled = await self._cast_over(pooled, peer, service, message)

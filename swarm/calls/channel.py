@@ -1,7 +1,7 @@
-"""Frames over one Stream: the only place that reads or writes frame bytes.
+"""Framing over one Stream. No other module reads or writes frame bytes.
 
-A small frame costs one send and one receive: what fits in `SMALL_BYTES` is joined before it is sent, and headers are
-read through a buffer of that size. A large tensor is received straight into the memory it will be used from.
+A small frame costs one send and one receive: writes up to `SMALL_BYTES` are coalesced, and headers
+are read through a buffer of that size. Large tensors are received directly into their final memory.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from murmura.swarm.calls.rates import UNLIMITED, Rates
 from murmura.swarm.calls.traffic import Traffic
 
 SMALL_BYTES: Final = 64 * 1024
-"""Copying this much costs about 3 microseconds, a system call and its way through the event loop about 20."""
+"""Copying this much takes about 3 microseconds; a system call through the event loop about 20."""
 
 _MAPPED_BYTES_MIN: Final = 1 << 20
-"""From here on tensors live in their own mapping: a bytearray would be cleared first, 0.3 s per GB in the event loop."""
+"""Tensors this large use mmap: zeroing a bytearray would block the event loop for 0.3 s per GB."""
 
 _UNUSED_BYTES_MAX: Final = 64 * 1024 * 1024
 _unused: Final[dict[int, list[memoryview]]] = {}
@@ -46,12 +46,12 @@ _unused: Final[dict[int, list[memoryview]]] = {}
 
 
 class SlowPeerError(StreamClosedError):
-    """The peer fell below the pace, so the stream is given up. This is not a protocol violation."""
+    """The peer fell below the minimum rate, so the stream is dropped. Not a protocol violation."""
 
 
 @dataclass(frozen=True, slots=True)
 class FrameHead:
-    """A frame whose body has not been read yet, so that its size can be weighed first."""
+    """A frame whose body has not been read yet, so that its size can be checked first."""
 
     prefix: Prefix
     header: Header
@@ -66,10 +66,10 @@ class FrameHead:
 
 
 class Channel:
-    """One stream with its read buffer. One task at a time uses it.
+    """A stream and its read buffer, for use by one task at a time.
 
-    Every method may raise StreamClosedError; those that read also RemoteProtocolError, which names the peer. After any
-    error or cancellation the channel is of no use but to be closed.
+    Any method may raise StreamClosedError, and reads may raise RemoteProtocolError, which names the
+    peer. After an error or cancellation, the channel can only be closed.
     """
 
     def __init__(
@@ -100,11 +100,10 @@ class Channel:
         return self._stream.relayed
 
     def readable(self) -> bool:
-        """Tell whether something waits to be read; between calls that means the channel cannot be reused."""
+        """Return whether data is pending. Between calls, that means the channel cannot be reused."""
         return bool(self._pending) or self._stream.readable()
 
     async def aclose(self) -> None:
-        """Hang up."""
         await self._stream.aclose()
 
     async def send(
@@ -115,11 +114,11 @@ class Channel:
         *,
         lead: bytes = b"",
     ) -> None:
-        """Send one frame, after `lead`: complete frames that travel with it. Paced when it is large.
+        """Send one frame, preceded by the encoded frames in `lead`. Large frames are paced.
 
         Raises:
-          StreamClosedError: not all of it was taken, so the peer cannot have the whole frame.
-          SlowPeerError: the peer reads too slowly.
+          StreamClosedError: The write was incomplete, so the peer cannot have the whole frame.
+          SlowPeerError: The peer reads too slowly.
         """
         for tensor in tensors:
             if tensor.data.nbytes != tensor.spec.byte_count:
@@ -146,10 +145,10 @@ class Channel:
         self._traffic.bytes_sent += len(frames)
 
     async def receive_head(self, limits: Callable[[], Limits] | None = None) -> FrameHead:
-        """Wait, without limit, for a frame to begin; then its prefix and header must come at a sensible pace.
+        """Wait indefinitely for a frame to start, then read its prefix and header with a timeout.
 
         Args:
-          limits: asked once the frame has begun; None takes the channel's.
+          limits: Called once the frame has started. None uses the channel's limits.
         """
         if self._unpaid_bytes:  # waited for here, where it cannot look like the peer's slowness
             unpaid_bytes, self._unpaid_bytes = self._unpaid_bytes, 0
@@ -168,7 +167,7 @@ class Channel:
     async def receive_body(
         self, head: FrameHead, into: Sequence[memoryview] = ()
     ) -> tuple[WireTensor, ...]:
-        """Receive the tensors of a frame, each into the memory given for it, or into memory of its own."""
+        """Receive a frame's tensors into the given buffers, or into newly allocated ones."""
         specs = head.header.tensors
         if into and [spec.byte_count for spec in specs] != [place.nbytes for place in into]:
             raise RemoteProtocolError("the tensors do not have the requested sizes", self.peer)
@@ -191,9 +190,9 @@ class Channel:
             missing -= len(part)
 
     async def discard_rest(self) -> None:
-        """Receive and forget until the peer hangs up.
+        """Read and discard data until the peer closes the stream.
 
-        Closing with bytes unread makes p2pd reset the stream, and a reset overtakes what we sent last: the reason.
+        Closing with unread data makes p2pd reset the stream, which would drop our error reply.
         """
         self._pending = memoryview(b"")
         while await self._stream.receive_some(SMALL_BYTES):
@@ -217,7 +216,7 @@ class Channel:
         self._traffic.bytes_received += len(part)
 
     async def _take(self, byte_count: int) -> memoryview:
-        """Return the next bytes; they stay valid because the buffer under them is never written again."""
+        """Return the next bytes. They stay valid because their buffer is never written again."""
         if len(self._pending) < byte_count:
             with self._paced(0, "a frame header did not arrive"):
                 await self._receive_more(byte_count)

@@ -1,7 +1,7 @@
 """The services of one run on one host.
 
-They are registered with the host once and stay, because other members keep their streams to us open: when the mode behind
-them fails and is started again, the same streams reach it.
+They are registered once and never removed, because other members keep their streams open. If the
+mode fails and restarts, the same streams reach the new instance.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ SHORT: Final = Limits(header_bytes_max=HEADER_BYTES, body_bytes_max=0, tensors_m
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """What answers one service."""
+    """The handler of one service."""
 
     answer: AnswerRequest
     limits_for: Callable[[PeerID], Limits] | None = None
-    """What one peer may send in one frame; None takes the mode's limits."""
+    """Returns a peer's frame limits. None uses the mode's limits."""
     ended: Callable[[PeerID], None] = lambda peer: None
-    """Told when a peer has closed its stream, or is gone; see Service."""
+    """Called when a peer closes its stream or disconnects; see Service."""
     answer_s_max: float = 300.0
 
 
 class Endpoints:
-    """Answers peers of one run with whatever is open just now, and "busy" in between."""
+    """Dispatches a run's requests to the open endpoints, and replies "busy" while closed."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Endpoints:
         self._registered: set[str] = set()
 
     async def open(self, wire: Mapping[str, Endpoint]) -> None:
-        """Answer with these from now on."""
+        """Start dispatching to these endpoints."""
         self._open = wire
         for name in wire.keys() - self._registered:
             self._registered.add(name)

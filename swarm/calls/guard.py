@@ -1,7 +1,7 @@
-"""What peers may cost this node: streams, bytes in flight, and how slowly they may send.
+"""Resource limits for peers: streams, bytes in flight and minimum transfer rate.
 
-One Guard serves all services of a node, so that the bounds hold over all of them together. A peer over its byte
-budget is not refused but not read either: libp2p's own back-pressure then stops it, and only it.
+All services of a node share one Guard, so the limits apply to their total. A peer over its byte
+budget is not refused. Its stream is not read, so libp2p's backpressure stalls only that peer.
 """
 
 from __future__ import annotations
@@ -23,52 +23,52 @@ from murmura.protocols.ids import PeerID
 log = logging.getLogger(__name__)
 
 _FAULTY_PEERS_MAX: Final = 4096
-"""Peers remembered with their fault counts. An attacker with more identities than this only displaces old ones."""
+"""Number of peers whose faults are tracked. A Sybil attacker can only evict old entries."""
 _ACCEPTED_PEERS_MAX: Final = 4096
-"""Peers remembered as members, the last ones that spoke to us: more than a node has connections to."""
+"""Number of recently active peers remembered as members. Exceeds a node's connection count."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pace:
-    """How slow a peer may be in the middle of a frame. Waiting between frames is not slowness."""
+    """Minimum transfer rate within a frame. Idle time between frames does not count."""
 
     grace_s: float = 10.0
-    """For a prefix and header, and on top of every slice of a body: covers a hiccup of a home connection."""
+    """Allowed for a prefix and header, and added to each body slice. Covers stalls of home links."""
     rate_min: float = 16 * 1024
-    """Bytes per second. A modem of 1998 is slower; nothing that trains is."""
+    """Bytes per second; below any link that is usable for training."""
     slice_bytes: int = 1 << 20
-    """A body is timed in slices of this size, so a stalled 256 MB body is noticed after one slice, not at its end."""
+    """Bodies are timed per slice of this size, so a stall in a 256 MB body is detected early."""
 
     def seconds_for(self, byte_count: int) -> float:
         return self.grace_s + byte_count / self.rate_min
 
 
 UNHURRIED: Final = Pace(grace_s=math.inf)
-"""For a caller: its own deadline bounds every call, and a peer that does not read just now may be busy, not hostile."""
+"""For callers: each call has its own deadline, and a peer that is not reading may just be busy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardLimits:
-    """What one peer, and all together, may hold open or in memory on this node.
+    """Per-peer and total limits on open streams and buffered bytes.
 
-    Streams come out of three pools, so that whoever fills one takes nothing from the others. Each stream is a file descriptor
-    here and one in p2pd; the usual soft limit is 1,024.
+    Streams come from three pools, so exhausting one does not affect the others. Each stream uses a
+    file descriptor here and one in p2pd; the usual soft limit is 1,024.
     """
 
     streams_per_peer_max: int = 64
-    """A Caller keeps at most 16 plus one per service it casts to; the rest is room for the restart of a peer."""
+    """A Caller uses at most 16, plus one per service it casts to. The rest allows for a peer restart."""
     counted_on_max: int = 384
-    """Streams of peers that this node counts on, or has given work to (`Guard.counts_on`)."""
+    """Streams of peers that this node relies on or has given work to (`Guard.counts_on`)."""
     accepted_max: int = 256
-    """Streams of peers whose first frame was in order: they know the run, and its key if it has one."""
+    """Streams of peers whose first frame was valid: they know the run and its key, if any."""
     strangers_max: int = 128
-    """Streams of all others: of whoever has said nothing yet, and of those that only ask for the public status."""
+    """All other streams: those before their first frame, and requests for the public status."""
     strangers_per_origin_max: int = 32
-    """Of these, from one address: identities cost nothing, addresses do."""
+    """Limit on these per address, because identities are free but addresses are not."""
     stranger_s_max: float = 5.0
-    """How long a stranger may take for its first frame."""
+    """Timeout for a non-member's first frame."""
     bytes_per_peer_max: int = 256 * 1024 * 1024
-    """At least one largest body (`Limits.body_bytes_max`), or that body could never be received."""
+    """Must be at least `Limits.body_bytes_max`, or the largest body could never be received."""
     bytes_max: int = 1024 * 1024 * 1024
     wait_s_max: float = 30.0
     """How long a body may wait for room before its sender is told "busy"."""
@@ -79,7 +79,7 @@ class OverBudgetError(Exception):
 
 
 class Pool(enum.Enum):
-    """Whose streams count together."""
+    """A class of peers whose streams share a limit."""
 
     COUNTED_ON = enum.auto()
     ACCEPTED = enum.auto()
@@ -88,7 +88,7 @@ class Pool(enum.Enum):
 
 @dataclass(slots=True, eq=False)
 class Admission:
-    """One open stream's place; give it back with `Guard.release_stream`."""
+    """The slot of one open stream. Release it with `Guard.release_stream`."""
 
     peer: PeerID
     origin: str
@@ -96,12 +96,12 @@ class Admission:
 
 
 class Guard:
-    """Counts what every peer costs and says no. One per node; used from the event loop only."""
+    """Tracks and limits each peer's resource use. One per node; use only from the event loop."""
 
     def __init__(self, limits: GuardLimits | None = None) -> None:
         self.limits = limits or GuardLimits()
         self.counts_on: Callable[[PeerID], bool] = lambda peer: False
-        """Whether the run takes this peer for one of its own; the mode sets it."""
+        """Whether the run treats a peer as a participant. Set by the mode."""
         self._admitted: set[Admission] = set()
         self._streams: Counter[PeerID] = Counter()
         self._in_pool: Counter[Pool] = Counter()
@@ -124,10 +124,10 @@ class Guard:
             )
 
     def admit_stream(self, peer: PeerID, origin: str) -> Admission | None:
-        """Count one more stream, or refuse it. What is admitted is given back by `release_stream`.
+        """Admit a stream, or return None. Release an admitted stream with `release_stream`.
 
         Args:
-          origin: where it comes from, as coarsely as addresses are given out (`Stream.origin`).
+          origin: Its source, at the granularity of address allocation (`Stream.origin`).
         """
         pool = Pool.COUNTED_ON if self.counts_on(peer) else Pool.STRANGERS
         strangers = self._strangers[origin] if pool is Pool.STRANGERS else 0
@@ -145,7 +145,7 @@ class Guard:
         return admission
 
     def accept_stream(self, admission: Admission) -> bool:
-        """Its first frame is in order: the stream is no stranger's any more. False when there is no room for it."""
+        """Move a stream out of the non-member pool after a valid first frame. False if there is no room."""
         self._accepted.pop(admission.peer, None)
         self._accepted[admission.peer] = None  # at the end: the dict is in order of the last time
         if len(self._accepted) > _ACCEPTED_PEERS_MAX:
@@ -161,7 +161,7 @@ class Guard:
         return True
 
     def has_accepted(self, peer: PeerID) -> bool:
-        """Whether this peer has shown that it knows the run, and its key if it has one, in this life of the node."""
+        """Whether a peer has proven since this node started that it knows the run and its key, if any."""
         return peer in self._accepted
 
     def release_stream(self, admission: Admission) -> None:
@@ -182,7 +182,7 @@ class Guard:
         return self._in_pool[pool] < limits[pool]
 
     def _sort_again(self) -> None:
-        """Streams stay open for long: their peers may be counted on by now, or not any more."""
+        """Reassign long-lived streams to pools, since `counts_on` may have changed for their peers."""
         for admission in self._admitted:
             if admission.pool is Pool.STRANGERS:
                 continue
@@ -245,7 +245,7 @@ class Guard:
         self._room.unpark_all()
 
     def fault(self, peer: PeerID, error: RemoteProtocolError) -> None:
-        """Count one broken rule against a peer. Bans are decided elsewhere, from evidence."""
+        """Count a protocol violation against a peer. Bans are decided elsewhere, from evidence."""
         count = self._faults.pop(peer, 0) + 1
         self._faults[peer] = count  # at the end: the dict is in order of the last fault
         if len(self._faults) > _FAULTY_PEERS_MAX:
@@ -258,7 +258,7 @@ class Guard:
 
     @contextmanager
     def blaming(self, peer: PeerID) -> Iterator[None]:
-        """Count it against `peer` when what it sent, which the block looks into, breaks the protocol; the error goes on."""
+        """Count a protocol violation raised in the block against `peer`, and re-raise it."""
         try:
             yield
         except RemoteProtocolError as error:

@@ -1,4 +1,4 @@
-"""What goes in and out of a call, and how a call fails."""
+"""Request, response and error types of calls."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ class WireTensor:
 
     spec: TensorSpec
     data: memoryview
-    """C order, little-endian, format "B", `spec.byte_count` long. A received one is writable and owned by the receiver."""
+    """C order, little-endian, format "B", `spec.byte_count` long. Writable and owned by the receiver."""
 
 
 @dataclass(frozen=True, slots=True)
 class Incoming:
-    """One request, or one cast, as a Service hands it to its `answer`."""
+    """A request or cast, as a Service passes it to its `answer` handler."""
 
     peer: PeerID
     hello: Hello
@@ -37,7 +37,7 @@ class Incoming:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a call gives back."""
+    """The response to a call."""
 
     message: Any = None
     """Plain data (`schema.encode` of a dataclass); on the caller's side still to be checked."""
@@ -45,7 +45,7 @@ class Answer:
 
 
 class Refusal(Exception):
-    """Raised by an `answer` to say no: the caller gets it as a CallError."""
+    """Raised by a handler to refuse a request. The caller receives a CallError."""
 
     def __init__(self, code: ErrorCode, reason: str, retry_after_s: float | None = None) -> None:
         super().__init__(f"{code}: {reason}")
@@ -53,7 +53,7 @@ class Refusal(Exception):
 
 
 class CallError(Exception):
-    """The peer answered that it will not or cannot. `reason` is the peer's text: for people, never parsed."""
+    """The peer refused or failed the request. `reason` is its human-readable text, never parsed."""
 
     def __init__(
         self, peer: PeerID, code: ErrorCode, reason: str, retry_after_s: float | None = None
@@ -67,7 +67,7 @@ class CallError(Exception):
 
 
 class CallTimeoutError(Exception):
-    """No answer within the deadline. The request may or may not have been carried out."""
+    """No response within the deadline. The request may or may not have been executed."""
 
     def __init__(self, peer: PeerID, service: str, deadline_s: float) -> None:
         super().__init__(f"peer {peer.short} did not answer on {service} within {deadline_s:.3g} s")

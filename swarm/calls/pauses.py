@@ -12,11 +12,11 @@ import trio
 from murmura.protocols.ids import PeerID
 
 PAUSE_S_MAX: Final = 5.0
-"""No call waits longer for a new connection, whatever becomes of it."""
+"""Maximum time that a call waits for the new connection, whether or not it succeeds."""
 
 
 class CallPauses:
-    """Counts the calls to each peer and holds back new ones during a lull. One for all callers of a node."""
+    """Counts calls per peer and holds back new ones during a pause. Shared by a node's callers."""
 
     def __init__(self) -> None:
         self._calls: Counter[PeerID] = Counter()
@@ -24,14 +24,14 @@ class CallPauses:
         self._call_pauses: dict[PeerID, trio.Event] = {}
 
     async def none(self, peer: PeerID) -> None:
-        """Wait while there is a lull."""
+        """Wait until calls to the peer are not paused."""
         if (over := self._call_pauses.get(peer)) is not None:
             with trio.move_on_after(PAUSE_S_MAX):
                 await over.wait()
 
     @contextmanager
     def call(self, peer: PeerID) -> Iterator[None]:
-        """Count what happens in the block: no lull begins before its end."""
+        """Count the block as a call in flight. A pause waits for it to end."""
         self._calls[peer] += 1
         try:
             yield

@@ -1,4 +1,4 @@
-"""Streams kept open for reuse: opening one costs milliseconds, a small call less than one."""
+"""A pool of reusable streams. Opening one takes milliseconds, a small call less than one."""
 
 from __future__ import annotations
 
@@ -59,9 +59,9 @@ class ChannelPool:
         return streams.count - len(streams.idle) >= self._streams_per_peer_max
 
     async def take(self, peer: PeerID, service: str, *, fresh: bool = False) -> PooledChannel:
-        """Return a channel that no other call uses, opening one when none is idle. Raises PeerUnreachableError.
+        """Acquire an idle channel, or open one. Raises PeerUnreachableError.
 
-        Every channel taken is given to `give_back` or `discard`.
+        Pass every acquired channel to `give_back` or `discard`.
         """
         while True:
             streams = self._peers.setdefault(peer, _PeerStreams())
@@ -91,7 +91,7 @@ class ChannelPool:
         await pooled.channel.aclose()
 
     async def close_idle(self, *, older_than_s: float | None = None) -> None:
-        """Close the channels that have been idle for longer than that (or than the pool's own limit)."""
+        """Close channels that have been idle for longer than `older_than_s` (default: the pool's limit)."""
         limit_s = self._idle_s_max if older_than_s is None else older_than_s
         cutoff_s = trio.current_time() - limit_s
         for streams in list(self._peers.values()):
@@ -121,7 +121,7 @@ class ChannelPool:
 
 
 def _pop_idle(streams: _PeerStreams, service: str) -> PooledChannel | None:
-    """Take the one used last: the others can grow old and be closed."""
+    """Take the most recently used channel, so that the others can expire."""
     for index in range(len(streams.idle) - 1, -1, -1):
         if streams.idle[index].service == service:
             return streams.idle.pop(index)

@@ -1,4 +1,4 @@
-"""The volunteer's own limits: bytes per second up and down, over all streams of the node together."""
+"""The operator's upload and download bandwidth limits, shared by all streams of the node."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import Final
 import trio
 
 _BURST_S: Final = 0.25
-"""How much unused allowance may be kept: short enough that a video call on the same line does not notice."""
+"""Maximum burst. Short enough not to disturb a video call on the same link."""
 PART_BYTES: Final = 64 * 1024
-"""Limited traffic moves in pieces of this size, so that a slow limit is smooth."""
+"""Rate-limited traffic moves in pieces of this size, which keeps low rates smooth."""
 
 
 class TokenBucket:
-    """Lets bytes through at a rate. Who takes more than is there waits until the debt is paid, in order of asking."""
+    """Rate limiter. A caller that overdraws the bucket waits until it has refilled, in FIFO order."""
 
     def __init__(self, bytes_per_s: float) -> None:
         if not bytes_per_s > 0:
@@ -38,14 +38,13 @@ class TokenBucket:
 
 
 class Rates:
-    """Both directions of one node. Give the same object to every Caller and Service."""
+    """A node's limiters for both directions. Pass the same object to every Caller and Service."""
 
     def __init__(
         self, *, upload_bytes_per_s: float | None = None, download_bytes_per_s: float | None = None
     ) -> None:
-        """
-        Args:
-          upload_bytes_per_s: None is unlimited. Below 16 kB/s per busy stream, peers hang up on us (see Pace).
+        """Args:
+        upload_bytes_per_s: None is unlimited. Below 16 kB/s per busy stream, peers disconnect (Pace).
         """
         self._upload = TokenBucket(upload_bytes_per_s) if upload_bytes_per_s is not None else None
         self._download = (
@@ -54,7 +53,7 @@ class Rates:
         self.sent_bytes = 0
         self.received_bytes = 0
         self.heard_s = -math.inf
-        """When anything was last received from anybody."""
+        """When data was last received from any peer."""
 
     async def sending(self, byte_count: int) -> None:
         self.sent_bytes += byte_count

@@ -1,4 +1,4 @@
-"""The server half: one named service that answers the requests of peers."""
+"""The RPC server: one named service that handles peers' requests."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 HELLO_LIMITS: Final = Limits(header_bytes_max=HELLO_HEADER_BYTES_MAX)
 """The limits of the first frame, whatever its kind, because it is read before the peer is admitted."""
 LINGER_S: Final = 2.0
-"""How long a refused peer has to read the reason, and to notice that we do not want the rest of its frame."""
+"""Time for a refused peer to read the reason and stop sending its frame."""
 
 STRANGER_S: Final = 10.0
 """How long an unauthenticated stream is served: enough for one or two requests."""
@@ -39,7 +39,7 @@ _IDLE: Final = ErrorReply(
 )
 
 AnswerRequest: TypeAlias = Callable[[Incoming], Awaitable[Answer]]
-"""May raise Refusal (an ERROR with its code) or RemoteProtocolError ("bad-request", counted against the peer)."""
+"""May raise Refusal (ERROR with its code) or RemoteProtocolError ("bad-request", counted as a fault)."""
 
 AcceptHello: TypeAlias = Callable[[PeerID, Hello], ErrorReply | None]
 """None accepts the stream; a reply refuses it. See protocols.handshake.check_hello."""
@@ -47,16 +47,16 @@ AcceptHello: TypeAlias = Callable[[PeerID, Hello], ErrorReply | None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceStatistics:
-    """What peers asked of this service since it started."""
+    """Counters of incoming requests since the service started."""
 
     traffic: Traffic
     streams_open: int
 
 
 class Service:
-    """Serves `/murmura/<name>/1`: one request at a time per stream, any number of streams within the Guard's limits.
+    """Serves `/murmura/<name>/1`: one request at a time per stream, within the Guard's stream limits.
 
-    A request is served even if its sender has disconnected, since the stream is not read until the answer is ready.
+    A request is served even if its sender disconnects, since the stream is not read in the meantime.
     """
 
     def __init__(
@@ -76,15 +76,14 @@ class Service:
         answer_s_max: float = 300.0,
         idle_s_max: float = 300.0,
     ) -> None:
-        """
-        Args:
-          guard: the node's one Guard, so that its limits hold over all services together.
-          answer_s_max: an `answer` that takes longer is cancelled and reported as our failure.
-          limits: of what this service sends and receives, as far as `limits_for` does not say otherwise.
-          limits_for: what one peer may send in one frame; called for each frame.
-          for_anybody: `accept` proves nothing: the streams of this service stay those of strangers.
-          ended: told when a peer has closed its stream, or is gone. Not of relayed ones, which end when a direct one takes their place.
-          idle_s_max: a stream that is idle for this long is closed; callers close theirs earlier.
+        """Args:
+        guard: The node's shared Guard, so that its limits apply across services.
+        answer_s_max: Timeout of `answer`. On expiry it is cancelled and reported as our failure.
+        limits: Frame limits in both directions, unless `limits_for` overrides them.
+        limits_for: Returns the limits on a peer's incoming frame. Called for each frame.
+        for_anybody: `accept` does not authenticate, so streams stay in the non-member pool.
+        ended: Called when a peer closes a stream or disconnects, unless relayed (it may be upgrading).
+        idle_s_max: Idle timeout of a stream. Callers close theirs earlier.
         """
         self._host = host
         self._name = name
@@ -104,14 +103,14 @@ class Service:
         self._timeouts = 0
 
     async def start(self) -> None:
-        """Begin to serve. The Host keeps serving until it closes; to leave earlier, refuse in `accept` and `answer`."""
+        """Start serving until the Host closes. To stop earlier, refuse in `accept` and `answer`."""
         await self._host.serve(protocol_of(self._name), self._serve_stream)
 
     def statistics(self) -> ServiceStatistics:
         return ServiceStatistics(traffic=replace(self._traffic), streams_open=self._streams_open)
 
     async def _serve_stream(self, stream: Stream) -> None:
-        """Serve one stream to its end; nothing a peer does gets out of here but as a count and a log line."""
+        """Serve one stream until it ends. Errors caused by the peer are counted and logged, not raised."""
         peer = stream.peer
         channel = Channel(
             stream, limits=self._limits, pace=self._pace, traffic=self._traffic, rates=self._rates
@@ -132,9 +131,9 @@ class Service:
             await channel.aclose()
 
     async def _serve_requests(self, channel: Channel, admission: Admission) -> ErrorReply | None:
-        """Serve until the stream ends; return what to say when it is the peer's fault.
+        """Serve until the stream ends. Return the error reply to send if the peer is at fault.
 
-        By the time that is said the error is gone, and with its traceback what the peer had sent.
+        Returning first frees the exception, whose traceback holds the peer's data.
         """
         try:
             hello = await self._greet(channel, admission)
@@ -204,7 +203,7 @@ class Service:
         return None
 
     async def _serve_request(self, channel: Channel, hello: Hello) -> bool:
-        """Serve one REQUEST or CAST. False when the stream is at its end."""
+        """Serve one REQUEST or CAST. Return False at the end of the stream."""
         with trio.move_on_after(self._idle_s_max) as scope:
             head = await channel.receive_head(lambda: self._limits_for(channel.peer))
         if scope.cancelled_caught:
@@ -260,13 +259,13 @@ class Service:
             await channel.send(FrameKind.REPLY, reply.message, reply.tensors)
 
     async def _turn_away(self, channel: Channel) -> None:
-        """Refuse a stream over the limit at once: lingering with a thousand of them is what the limit prevents."""
+        """Refuse a stream over the limit immediately. Lingering would defeat the limit."""
         with trio.move_on_after(0.1), suppress(StreamClosedError):
             await channel.send(FrameKind.ERROR, encode(_TOO_MANY))
         await channel.aclose()
 
     async def _hang_up(self, channel: Channel, reply: ErrorReply) -> None:
-        """Say why, give the peer a moment to hear it, and close."""
+        """Send the reason, give the peer time to read it, and close."""
         with trio.move_on_after(LINGER_S):
             try:
                 await channel.send(FrameKind.ERROR, encode(reply))

@@ -19,7 +19,7 @@ class Traffic:
     casts_dropped: int = 0
     streams_opened: int = 0
     streams_refused: int = 0
-    """By a service, for another run, version or key."""
+    """Streams that a service refused because of a different run, version or key."""
     bytes_sent: int = 0
     bytes_received: int = 0
 
@@ -35,7 +35,7 @@ class TrafficTable:
         return self._by_service.setdefault(service, Traffic())
 
     def snapshot(self) -> Mapping[str, Traffic]:
-        """Return a copy that does not change any more."""
+        """Return a copy of the current counters."""
         return {
             service: dataclasses.replace(traffic) for service, traffic in self._by_service.items()
         }

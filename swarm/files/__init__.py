@@ -1,4 +1,4 @@
-"""Files that travel with a run, such as a model's weights or the text: named by hash, given to members, fetched from them.
+"""Content-addressed sharing of a run's files, such as model weights or text, among its members.
 
-No torch here: a node gives files before it trains, and while it is paused.
+Does not import torch, because a node serves files before it trains and while it is paused.
 """

@@ -1,7 +1,7 @@
-"""Fetching a file by its hash from members, straight to disk. What came before a break is kept.
+"""Resumable download of a file by its hash from members, directly to disk.
 
-The hash names the whole file, and only whoever sends the list of its chunks says what they are. So each chunk is checked
-against that list, and in the end the file itself: whose list was false is blamed, and the others are asked.
+The hash covers only the whole file, so a donor's chunk list is untrusted. Chunks are checked against
+the list, and the file against the hash. On a mismatch, the list's sender is blamed and others tried.
 """
 
 from __future__ import annotations
@@ -30,17 +30,13 @@ _READ_BYTES: Final = 1 << 20
 
 
 class FileFetcher:
-    """Of one node.
-
-    Args:
-      codec: a thread for hashes.
-    """
+    """A node's file downloader. `codec` is the thread for hashing."""
 
     def __init__(self, caller: Caller, codec: ComputeThread) -> None:
         self._caller = caller
         self._codec = codec
         self._false: set[PeerID] = set()
-        """Whose files were not what was asked for: they are not asked again."""
+        """Peers that sent a wrong file. They are not asked again."""
 
     async def fetch(
         self,
@@ -51,11 +47,11 @@ class FileFetcher:
         bytes_max: int,
         progress: Callable[[int, int], None] = lambda done, total: None,
     ) -> None:
-        """Have the file with this hash at `path`, which it takes once it is whole. Raises FetchError, OSError.
+        """Download the file with this hash, renaming it to `path` when done. Raises FetchError, OSError.
 
         Args:
-          bytes_max: a larger one is not what was asked for.
-          progress: told (bytes done, bytes in all).
+          bytes_max: Larger files are rejected.
+          progress: Called with (bytes done, total bytes).
         """
         donors = [donor for donor in donors if donor not in self._false]
         chunks = ChunkFetch(
@@ -98,12 +94,12 @@ class _PartialFile(ChunkFile):
             raise
 
     def whole_chunks(self) -> set[int]:
-        """Return which chunks are here from before."""
+        """Return the chunks that are already on disk."""
         chunks = range(0 if self.is_new else len(self.manifest.chunks))
         return set(chunks).difference(self.missing(chunks))
 
     def keep(self, path: Path, sha256: str) -> bool:
-        """Give the file its name if it is the one with this hash; else delete it."""
+        """Rename the file to `path` if it has this hash, otherwise delete it."""
         with self.path.open("rb") as file:
             digest = hashlib.sha256()
             while data := file.read(_READ_BYTES):

@@ -1,4 +1,4 @@
-"""What this node gives to members of its run: files, by hash, chunk by chunk."""
+"""Serves files to the run's members by hash, in chunks."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class _Given:
 
 
 class GivenFiles:
-    """Answers the `files` service. Nothing is given but what was offered."""
+    """Handles the `files` service. Only explicitly offered files are served."""
 
     def __init__(self) -> None:
         self._files: dict[str, _Given] = {}
@@ -35,18 +35,17 @@ class GivenFiles:
         return len(self._files)
 
     async def offer(self, path: Path, sha256: str) -> bool:
-        """Give this file from now on; False when it is not what it is said to be. Reads all of it. Raises OSError."""
+        """Hash a file and start serving it. Return False on a hash mismatch. Raises OSError."""
         manifest = await trio.to_thread.run_sync(manifest_of, path, sha256)
         if manifest is not None:
             self._files[sha256] = _Given(path, manifest)
         return manifest is not None
 
     def offer_sparse(self, path: Path, manifest: Manifest) -> None:
-        """Give whichever chunks of a file are here when they are asked for."""
+        """Serve whichever chunks of a file are present at request time."""
         self._files[manifest.part] = _Given(path, manifest, is_sparse=True)
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call."""
         call = decode_untrusted(StateCall, incoming.message)
         given = self._files.get(call.part)
         if given is None:

@@ -1,4 +1,4 @@
-"""A file as a part of the `state` service's kind: named by its SHA-256, one tensor of bytes, cut in chunks."""
+"""Describes a file as a `state` part: one chunked byte tensor, named by its SHA-256."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec
 
 FILES_SERVICE: Final = "files"
-"""Speaks as `protocols.state_calls` says, with a file's hash in hex as the part's name."""
+"""Uses the protocol of `protocols.state_calls`, with the file's hex hash as the part name."""
 VERSION: Final = 0
-"""A file has no other: one with another content is another file."""
+"""Files are content-addressed, so they have only one version."""
 _BYTES: Final = "bytes"
 
 
 def manifest_of(path: Path, sha256: str) -> Manifest | None:
-    """Read a file and return its manifest; None when it has another hash than it had. Raises OSError."""
+    """Read a file and return its manifest, or None on a hash mismatch. Raises OSError."""
     chunks, whole, size = [], hashlib.sha256(), 0
     with path.open("rb") as file:
         while data := file.read(CHUNK_BYTES):
@@ -31,7 +31,7 @@ def manifest_of(path: Path, sha256: str) -> Manifest | None:
 
 
 def check_file_untrusted(manifest: Manifest, *, bytes_max: int) -> None:
-    """Check that a manifest is that of a file, and of none larger. Raises RemoteProtocolError."""
+    """Check that a manifest describes a file of at most `bytes_max`. Raises RemoteProtocolError."""
     specs = [(tensor.name, tensor.dtype, len(tensor.shape)) for tensor in manifest.tensors]
     if specs != [(_BYTES, "uint8", 1)]:
         raise RemoteProtocolError("the manifest of a file names one tensor of bytes")

@@ -1,4 +1,4 @@
-"""A model folder whose weight files contain only what this node's stage needs.
+"""A model directory whose weight files contain only what this node's stage needs.
 
 The run's `pipeline.weights_sha256` covers the hash of every chunk, so chunks are verified without
 the rest of their file, and any member can pass on those that it has.
@@ -92,12 +92,12 @@ class SparseModel:
     async def fetch_stage(
         self, cut: Cut, donors: Sequence[PeerID], progress: Callable[[int, int], None]
     ) -> None:
-        """Have the tensors of one stage on disk. `progress` is told (bytes done, bytes in all)."""
+        """Download one stage's tensors. `progress` is called with (bytes done, total bytes)."""
         async with self._lock:
             await self._fetch(await run_sync(self._spans, cut), donors, progress)
 
     async def complete(self, donors: Sequence[PeerID]) -> None:
-        """Fetch the rest, and turn the folder into an ordinary model."""
+        """Fetch the rest, and turn the directory into an ordinary model."""
         async with self._lock:
             await self._fetch({f: [range(f.manifest.byte_count)] for f in self._verified}, donors)
             await run_sync(self._publish)
@@ -180,7 +180,7 @@ class SparseModel:
         return missing
 
     def _publish(self) -> None:
-        """Link instead of renaming: a stage may be loading, and a crash must leave a valid folder."""
+        """Link instead of renaming: a stage may be loading, and a crash must leave a valid directory."""
         for named, file in zip(self._named, self._verified, strict=True):
             os.fsync(file.descriptor)
             with suppress(FileExistsError):

@@ -1,1 +1,1 @@
-"""A torch module served to peers: forward, recomputing backward, the optimizer step, batching, one compute thread."""
+"""Hosts a torch module: forward, backward with recomputation, optimizers, batching, compute thread."""

@@ -1,11 +1,11 @@
-"""What the compute thread does next: the oldest task, joined by those it can share one tensor operation with.
+"""Batching policy of the compute thread: the oldest task, plus those that can be batched with it.
 
-Pure: no clock, no torch, no threads. Rules:
-- The oldest waiting task is always in the next batch, so nothing starves.
-- Tasks with the same key join it, in their own order, as long as they fit; the first that does not fit ends the batch,
-  so a small task never overtakes a larger one of its kind.
-- A task without a key is a barrier: nothing behind it joins what is before it. Discarding a gradient relies on that.
-- The queue is bounded: a task that does not fit is refused at once, and its peer asks elsewhere.
+Pure logic without a clock, torch or threads.
+- The oldest waiting task is always in the next batch, so no task starves.
+- Tasks with the same key join it in order. The first that does not fit ends the batch, so a small
+  task never overtakes a larger one of its kind.
+- A task without a key is a barrier that no batch crosses. Discarding a gradient relies on this.
+- The queue is bounded. When it is full, a task is refused immediately and its peer tries elsewhere.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ T = TypeVar("T", bound="Task")
 
 @dataclass(slots=True, eq=False)
 class Task:
-    """One piece of waiting work; compared by identity."""
+    """A queued unit of work, compared by identity."""
 
     key: Hashable | None
-    """Equal keys can be computed together: the kind of call, its step, the shape of one sample. None is done alone."""
+    """Tasks with equal keys (call kind, step, sample shape) can be batched. None runs alone."""
     size: int
     """Microbatches, or whatever `BatchQueue.size_max` counts."""
 
@@ -41,14 +41,14 @@ class BatchQueue(Generic[T]):
         return len(self._tasks)
 
     def add(self, task: T, *, bounded: bool = True) -> bool:
-        """Append a task; False when the queue is full and the task was refused, which only bounded ones are."""
+        """Append a task. Return False if it is `bounded` and the queue is full."""
         if bounded and len(self._tasks) >= self._tasks_max:
             return False
         self._tasks.append(task)
         return True
 
     def withdraw(self, task: T) -> bool:
-        """Remove a task that nobody waits for any more; False when it has been taken already."""
+        """Remove a task that is no longer awaited. Return False if it was already taken."""
         try:
             self._tasks.remove(task)
         except ValueError:

@@ -1,12 +1,12 @@
-"""One thread that does all the work of one device, asked from trio. No torch here: `torch_threads` loads it, in there.
+"""A thread that runs all work of one device for trio tasks. Only `torch_threads` imports torch.
 
-Rules of this file:
-- Work is done oldest first, one batch at a time (`swarm.hosting.batching`); the queue is bounded and says so.
-- A waiter that is cancelled before its work began takes it back. Once begun, work is always awaited and its result
-  returned; the cancellation comes at the waiter's next checkpoint. So "was it counted?" always has an answer.
-- At shutdown, `interrupt` ends a forward or backward pass at its next layer. Nothing of it is counted.
-- `on_value` runs on trio's thread when a result arrives, in the order in which results were made. Tasks themselves wake
-  in any order, so bookkeeping that later work relies on belongs there.
+- Work runs oldest first, one batch at a time (`swarm.hosting.batching`). A full queue raises.
+- Cancelling a waiter withdraws work that has not started. Started work is always awaited and its
+  result returned, with the cancellation delivered at the next trio checkpoint. The caller therefore
+  always knows whether its work was counted.
+- At shutdown, `interrupt` ends a forward or backward pass at its next layer. None of it is counted.
+- `on_value` runs on the trio thread, in the order in which results were produced. Tasks wake in any
+  order, so bookkeeping that later work relies on belongs in `on_value`.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 CLOSE_S: Final = 10.0
-"""Longer than any batch takes on a working device, and well within the 25 s a node has to end."""
+"""Longer than any batch on a working device, and well within the node's 25 s shutdown limit."""
 
 
 @dataclass(slots=True)
 class ComputeStats:
-    """What the thread has done so far. Written by it, read anywhere."""
+    """Counters written by the compute thread and readable from any thread."""
 
     batches: int = 0
     tasks: int = 0
@@ -53,7 +53,7 @@ class ComputeStats:
     """Tasks whose waiter was cancelled before they began."""
     busy_s: float = 0.0
     waited_s: float = 0.0
-    """Sum over tasks, from asking to beginning."""
+    """Total time that tasks spent in the queue."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,16 +67,16 @@ class _Job(Task):
 
 @formerly(room_bytes="spare_bytes")
 class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
-    """`async with ComputeThread("compute", prepare=torch_threads(2)) as compute: await compute.run(fn, ...)`.
+    """Use as `async with ComputeThread(...) as compute: await compute.run(fn, ...)`.
 
     Args:
-      name: of the thread, as tools show it.
-      prepare: called in the thread before any work.
-      nice: priority of the thread and of those it starts, 0 to 19; a volunteer's own programs come first.
-      queue_max: waiting tasks; with one batch in work, the longest wait is about this many batches.
-      batch_max: microbatches that may be computed together.
-      device: that the volunteer wants, for `swarm.hosting.device`.
-      spare_bytes: memory that may be used to save work.
+      name: Thread name, as shown by tools.
+      prepare: Called on the thread before any work, such as `torch_threads(2)`.
+      nice: Niceness (0 to 19) of the thread and its children, so the user's programs take priority.
+      queue_max: Maximum number of queued tasks. The longest wait is about this many batches.
+      batch_max: Maximum number of microbatches per batch.
+      device: The requested device; see `swarm.hosting.device`.
+      spare_bytes: Memory that may be used to save work.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Refuse what waits and return once the work in progress is done, or has hung for `CLOSE_S`."""
+        """Reject queued tasks, and wait up to `CLOSE_S` for the running one."""
         self.interrupt()
         self._exited.set()
         with self._changed:
@@ -130,29 +130,28 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
 
     @property
     def waiting(self) -> int:
-        """Tasks that have not begun: this node's queue, as others may see it."""
+        """Number of tasks not yet started: the queue length that peers may see."""
         return len(self._queue)
 
     @property
     def task_seconds(self) -> float:
-        """How long the batch in work has taken so far, 0 when there is none."""
+        """Elapsed time of the running batch, or 0 if idle."""
         return self.activity.task_seconds
 
     def interrupt(self, after_s: float = 0.0) -> None:
-        """From now on, end any task that has run for `after_s` at its next layer. Tasks without layers still finish."""
+        """From now on, stop tasks older than `after_s` at their next layer. Those without layers finish."""
         self.activity.interrupt_after_s = min(after_s, self.activity.interrupt_after_s)
 
     async def run(self, fn: Callable[..., Result], *args: Any) -> Result:
-        """Call `fn(*args)` in the thread and return its result. Raises BusyError, ClosedError, and what it raises."""
+        """Return `fn(*args)`, run on the thread. Raises BusyError, ClosedError and errors of `fn`."""
         call = functools.partial(fn, *args)
         return cast("Result", await self._submit(_alone, call, key=None, size=1, on_value=None))
 
     async def run_own(self, fn: Callable[..., Result], *args: Any) -> Result:
-        """Like `run`, for what this node has to do itself, a few jobs at a time: a queue full of peers' calls cannot
-        keep it from a step. Raises ClosedError, and what `fn` raises.
+        """Like `run`, for the node's own few jobs, which a queue full of peers' calls must not block.
 
-        The caller of an interrupted task waits until it is cancelled or the thread closes. An error would take
-        its mode down before the last checkpoint is written.
+        Raises ClosedError and errors of `fn`. If the task is interrupted, the caller waits until it is
+        cancelled or the thread closes: an error would stop its mode before the last checkpoint.
         """
         call = functools.partial(fn, *args)
         with suppress(StepInterruptedError):
@@ -174,12 +173,12 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         size: int = 1,
         on_value: Callable[[], None] | None = None,
     ) -> Result:
-        """Compute one item together with others that wait with an equal key, and return its own result.
+        """Run an item in a batch with queued items of the same key, and return its result.
 
         Args:
-          work: takes the items, oldest first, and gives one outcome each. Equal keys must mean the same `work`.
-          size: microbatches in this item.
-          on_value: called on trio's thread when the result arrives, unless it is an error. Must not raise.
+          work: Maps the items, oldest first, to one outcome each. Equal keys must imply equal `work`.
+          size: Number of microbatches in this item.
+          on_value: Called on the trio thread with a successful result. Must not raise.
         """
         return cast("Result", await self._submit(work, item, key=key, size=size, on_value=on_value))
 

@@ -94,7 +94,7 @@ def _trial(device: torch.device) -> list[Tensor]:
 
 
 def describe_device(device: str) -> str:
-    """Name a device for people."""
+    """Return a human-readable device name."""
     if device == "cpu":
         return device
     found = _backend().get_device_properties(device)
@@ -102,7 +102,7 @@ def describe_device(device: str) -> str:
 
 
 def free_bytes(device: str | torch.device) -> int:
-    """Return what can still be allocated: on a GPU including torch's unused cache, else the host's available memory."""
+    """Return the free memory of a GPU, including torch's unused cache, or else of the host."""
     if torch.device(device).type != ACCELERATOR:
         unused = os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         return meminfo_bytes("MemAvailable") or unused
@@ -119,12 +119,11 @@ def release_cache(device: str | torch.device) -> None:
 
 
 def room_for_more(device: str, spare_bytes: int) -> int:
-    """Return how much may be kept on a device to save work: of a GPU half of what is free, else what the volunteer gives."""
+    """Return the cache budget: half of the free memory on a GPU, otherwise `spare_bytes`."""
     return spare_bytes if device == "cpu" else free_bytes(device) // 2
 
 
 def device_of(module: nn.Module) -> torch.device:
-    """Return where a module computes."""
     return next(module.parameters()).device
 
 

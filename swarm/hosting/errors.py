@@ -1,18 +1,18 @@
-"""Why a hosted stage did not do what it was asked. In every case nothing was counted and the stage is as before."""
+"""Errors of a hosted stage. After any of them, nothing was counted and the stage is unchanged."""
 
 from __future__ import annotations
 
 
 class BusyError(Exception):
-    """The queue is full: the caller may try later or elsewhere. It never grows instead."""
+    """The bounded queue is full. The caller may retry later or elsewhere."""
 
 
 class NonFiniteError(Exception):
-    """The result is NaN or infinite: the numbers that were sent are finite, but too large for this stage."""
+    """The result is NaN or infinite: the inputs were finite, but too large for this stage."""
 
 
 class WrongStepError(Exception):
-    """The call belongs to another step than the one this stage works on. Raise one of the two subclasses."""
+    """The call is not for this stage's current step. Raise one of the two subclasses."""
 
     def __init__(self, *, asked: int, here: int) -> None:
         super().__init__(f"the call is for step {asked}, this stage works on step {here}")

@@ -1,4 +1,4 @@
-"""Whether numbers are any: looked at for all that peers send and all that is counted, so in one pass and without a copy."""
+"""Single-pass, copy-free finiteness checks, applied to all received and accumulated tensors."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from murmura.swarm.hosting.flat import SPAN_ELEMENTS
 
 
 def is_finite(values: Tensor) -> bool:
-    """Tell whether no value is infinite or NaN.
+    """Return whether no value is infinite or NaN.
 
-    One pass: such a value makes the sum so. A sum of finite numbers that overflows is looked at more closely.
+    Checks the sum in one pass, and inspects further only if that is not finite (it may overflow).
     """
     return bool(torch.isfinite(values.sum())) or bool(torch.isfinite(values).all())
 
@@ -41,6 +41,6 @@ def norm(vector: Tensor) -> float:
 
 
 def require_finite(*tensors: Tensor) -> None:
-    """Raise NonFiniteError when one of them is not finite."""
+    """Raise NonFiniteError if any of the tensors is not finite."""
     if not all(map(is_finite, tensors)):
         raise NonFiniteError("the result is not finite")

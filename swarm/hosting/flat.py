@@ -1,7 +1,7 @@
-"""One stage's parameters as one contiguous vector, with a name for every piece of it.
+"""A stage's parameters as one contiguous vector with named views.
 
-Averaging parts, checkpoints and optimizer steps are then slices and a handful of operations, without copies. The order
-is fixed by names alone: decayed parameters first, so that weight decay is one slice, and sorted within each group.
+Averaging, checkpointing and optimizer steps then work on slices, without copies. The order depends
+only on names: decayed parameters first, so weight decay is one slice, and sorted within each group.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def zeros_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Where one parameter lies in the vector."""
+    """The position of one parameter in the vector."""
 
     name: str
     shape: tuple[int, ...]
@@ -63,13 +63,13 @@ class FlatLayout:
 
     @classmethod
     def of(cls, module: nn.Module) -> FlatLayout:
-        """Lay out what is trained of a module: all parameters but those that are frozen."""
+        """Return the layout of a module's trainable parameters."""
         return cls(
             {name: tuple(p.shape) for name, p in module.named_parameters() if p.requires_grad}
         )
 
     def views(self, vector: Tensor) -> dict[str, Tensor]:
-        """Return every piece of the vector (elements,) under its name and in its shape, sharing memory."""
+        """Return named, shaped views of a vector (elements,)."""
         return {
             piece.name: vector[piece.start : piece.end].view(piece.shape) for piece in self.pieces
         }

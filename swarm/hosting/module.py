@@ -1,12 +1,11 @@
-"""Any torch module as its host holds it: weights in one flat vector, an optimizer, and a gradient that is summed up.
+"""A hosted torch module: flat parameters, an optimizer and a gradient accumulator.
 
-Rules of this file:
-- It is used from one thread, the compute thread. It knows nothing of peers, queues or ids.
-- Counting is all or nothing: gradients are made apart, checked to be finite, and only then added. Nothing is ever
-  subtracted; what must not count is discarded with the whole accumulator (`reset_gradient`).
-- `version` is the number of optimizer steps applied; a snapshot has all that the next step depends on.
+- Only the compute thread uses it. It is unaware of peers, queues and IDs.
+- Accumulation is atomic: gradients are computed separately, checked to be finite, and then added.
+  Nothing is ever subtracted; to drop a gradient, reset the whole accumulator (`reset_gradient`).
+- `version` is the number of optimizer steps applied. A snapshot has all the next step depends on.
 
-A stage of a pipeline is one use of it, an expert another, a whole model a third.
+It is used for pipeline stages, experts and whole models.
 """
 
 from __future__ import annotations
@@ -32,29 +31,31 @@ PARAMETERS: Final = "parameters"
 BUFFERS: Final = "buffers"
 SCALARS: Final = "scalars"
 STEP: Final = "step"
-"""Names in a snapshot: `parameters/<name>`, `<vector of the optimizer>/<name>`, `scalars/<number of the optimizer>`,
-`buffers/<name>`, and `step`."""
+"""Snapshot keys are `parameters/<name>`, `<optimizer vector>/<name>`, `scalars/<optimizer scalar>`,
+`buffers/<name>` and `step`.
+"""
 GRADIENT_MAX: Final = 1e15
-"""Largest element of one gradient that is counted. The mean over a step is no larger, so its square, which AdamW keeps in
-float32, is finite; and 65,536 of them can be summed. What peers send decides how large gradients are."""
+"""Largest accepted gradient element, since peers' inputs determine gradient size. It also bounds a
+step's mean, so AdamW's float32 square stays finite, and 65,536 gradients can be summed.
+"""
 
 
 _LARGE_ELEMENTS: Final = 1 << 24
 _RANGE_MIN: Final = 1e30
 _RATE_MAX: Final = 1e15
 _PARAMETER_MAX: Final = 1e20
-"""With gradients up to GRADIENT_MAX no step from here leaves float32; beyond, a copy is kept until the step is seen to be good."""
+"""Below this, gradients up to GRADIENT_MAX cannot overflow float32. Above it, steps keep a backup."""
 
 
 class HostedModule:
-    """A module with everything that a training step changes. Its parameters must be of one floating dtype.
+    """A module and all its training state. Its parameters must share one floating-point dtype.
 
     Args:
-      module: taken over: its parameters become views of one vector.
-      optimizer: a spec of the run file, or a function that makes any other one for a flat vector.
-      device: where it computes.
-      apart: parameters and optimizer are on the processor, and the device has a copy to compute with. Then equal gradients give
-        equal parameters, bit by bit, whatever the device.
+      module: Ownership is transferred: its parameters become views of one vector.
+      optimizer: A run file spec, or a factory of an optimizer for a flat vector.
+      device: The compute device.
+      apart: Keep parameters and optimizer on the CPU, with a compute copy on the device. Equal
+        gradients then give bit-identical parameters on any device.
     """
 
     def __init__(
@@ -69,7 +70,7 @@ class HostedModule:
         self.module = module.to(self.device)
         self.version = 0
         self.counted = 0
-        """What was summed up in the gradient: microbatches, requests, or whatever the host counts."""
+        """Number of accumulated units: microbatches, requests or whatever the host counts."""
         self.layout = FlatLayout.of(self.module)
         self._computed = self.layout.adopt(
             self.module
@@ -121,14 +122,14 @@ class HostedModule:
     def differentiate(
         self, y: Tensor, grad_y: Tensor, inputs: Sequence[Tensor], *, count: int
     ) -> tuple[Tensor, ...]:
-        """Return the gradients for `inputs`, and add the parameters' gradient to the sum if all of it is finite.
+        """Return the gradients for `inputs`, and accumulate the parameter gradient if all is finite.
 
         Args:
-          y: an output of the module, with its graph.
-          grad_y: the gradient for it, of the same shape.
-          count: by how much `counted` grows; 0 adds nothing, and saves a third of the work.
+          y: An output of the module, with its graph.
+          grad_y: The gradient of `y`, of the same shape.
+          count: Increment of `counted`. 0 skips accumulation, which saves a third of the work.
         Raises:
-          NonFiniteError: nothing was added then.
+          NonFiniteError: Nothing was accumulated.
         """
         wanted = [*(self.weights if count else []), *inputs]
         gradients = torch.autograd.grad(y, wanted, grad_y) if wanted else ()
@@ -142,9 +143,9 @@ class HostedModule:
         return passed_on
 
     def apply(self, gradient: Tensor, *, rate: float) -> None:
-        """Do one optimizer step with a gradient (n,), already averaged and clipped, and forget what was counted.
+        """Take one optimizer step with an averaged, clipped gradient (n,), and reset the accumulator.
 
-        Raises NonFiniteError when the outcome is not finite; then everything is as it was before.
+        Raises NonFiniteError if the result is not finite, leaving the state unchanged.
         """
         if gradient.shape != self.flat.shape:
             raise LocalProtocolError(
@@ -160,9 +161,9 @@ class HostedModule:
         self.reset_gradient()
 
     def blend(self, vector: Tensor, *, share: float) -> Tensor:
-        """Replace the parameters by (1 - share) of their own and `share` of a vector (n,); return a copy of the outcome, (n,).
+        """Set the parameters to (1 - share) * parameters + share * vector (n,), and return a copy.
 
-        Counts as a step. Raises NonFiniteError when the vector is not finite.
+        Counts as a step. Raises NonFiniteError if the vector is not finite.
         """
         require_finite(vector)
         with torch.no_grad():
@@ -172,7 +173,7 @@ class HostedModule:
         return self.flat.detach().clone()
 
     def move(self, by: Tensor) -> None:
-        """Add a vector (n,) to the parameters. Counts as a step. Raises NonFiniteError when it is not finite."""
+        """Add a vector (n,) to the parameters, as one step. Raises NonFiniteError if it is not finite."""
         require_finite(by)
         with torch.no_grad():
             self.flat += by.to(self.flat)
@@ -180,13 +181,13 @@ class HostedModule:
         self.version += 1
 
     def _changed(self) -> None:
-        """Compute with the parameters as they are now."""
+        """Make subsequent computations use the current parameters."""
         if self._computed is not self.flat:
             with torch.no_grad():
                 self._computed.copy_(self.flat)
 
     def restart(self, parameters: Tensor) -> None:
-        """Go on from these parameters (n,) with an optimizer that knows nothing. For those of run files, whose state begins at zero."""
+        """Load parameters (n,) and zero the optimizer state. Only valid for run file optimizers."""
         with torch.no_grad():
             for held in (*self._optimizer.vectors().values(), *self._optimizer.scalars().values()):
                 held.zero_()
@@ -196,7 +197,7 @@ class HostedModule:
         self.reset_gradient()
 
     def _may_overflow(self, rate: float) -> bool:
-        """Tell whether a step could end in infinities. Gradients are bounded, so only the rate or the parameters can do that."""
+        """Return whether a step could overflow. Gradients are bounded, so only rate and parameters matter."""
         tiny_range = torch.finfo(self.flat.dtype).max < _RANGE_MIN
         return tiny_range or not (rate <= _RATE_MAX and largest(self.flat) <= _PARAMETER_MAX)
 
@@ -257,10 +258,10 @@ class HostedModule:
         return named | {STEP: torch.tensor(self.version, dtype=torch.int64)}
 
     def load(self, tensors: Mapping[str, Tensor]) -> None:
-        """Continue from a snapshot of the same module. It is taken whole or not at all.
+        """Atomically load a snapshot of the same module.
 
-        Snapshots from before an optimizer's single numbers were kept have none of them. Zero is what each of torch's comes close
-        to with time (the product of NAdam's momenta), or what its next step puts right (the rate of ASGD).
+        Older snapshots lack optimizer scalars, which default to zero. torch's scalars either approach
+        zero (NAdam's product of momenta) or are corrected by the next step (ASGD's rate).
         """
         views = self.state()
         if (scalars := self._scalars()) and not scalars.keys() & tensors.keys():

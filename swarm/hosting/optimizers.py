@@ -1,7 +1,7 @@
-"""Optimizers on one flat parameter vector: AdamW and SGD of our own, and those of torch.optim that can train one.
+"""Optimizers for a flat parameter vector: built-in AdamW and SGD, and compatible torch.optim ones.
 
-Ours are elementwise on whole vectors, so that replicas stay equal bit by bit with any number of threads, and their state is
-vectors that can be snapshotted as they are. torch's get the flat vector as their one parameter, which makes them as fast.
+The built-in ones are elementwise, so replicas stay bit-identical at any thread count, and their state
+vectors can be snapshotted directly. torch's get the vector as their only parameter and are as fast.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class FlatOptimizer(Protocol):
         ...
 
     def vectors(self) -> Mapping[str, Tensor]:
-        """Return its state: (n,) vectors by name, the very memory, so that writing to them loads a state."""
+        """Return the live (n,) state vectors by name. Writing to them loads a state."""
         ...
 
     def scalars(self) -> Mapping[str, Tensor]:
@@ -45,11 +45,11 @@ class FlatOptimizer(Protocol):
 
 
 MakeOptimizer: TypeAlias = Callable[[Tensor, int], FlatOptimizer]
-"""(parameters (n,), how many of them, from the front, are decayed) -> optimizer."""
+"""(parameters (n,), number of leading elements with weight decay) -> optimizer."""
 
 
 def optimizer_of(spec: OptimizerSpec, module: torch.nn.Module | None = None) -> MakeOptimizer:
-    """Return what makes the run file's optimizer for a vector. Muon needs the vector's module."""
+    """Return a factory of the run file's optimizer. Muon needs the vector's module."""
 
     def make(parameters: Tensor, decayed_elements: int) -> FlatOptimizer:
         match spec:
@@ -94,12 +94,12 @@ class FlatSgd:
 
 
 class TorchOptimizer:
-    """An optimizer of torch.optim, e.g. `lambda vector, _: TorchOptimizer(vector, torch.optim.RMSprop, alpha=0.9)`.
+    """Wraps torch.optim, e.g. `lambda vector, _: TorchOptimizer(vector, torch.optim.RMSprop, alpha=0.9)`.
 
-    What it keeps after its first step depends on that step's rate and gradient (Rprop, SGD), or does not begin at zero (Adagrad,
-    NAdam). So torch makes it, in that step; here, zeros stand for a state that is yet to begin.
+    The initial state may depend on the first rate and gradient (Rprop, SGD) or be nonzero (Adagrad,
+    NAdam), so torch creates it in the first step. Until then, zeros stand for uninitialized state.
 
-    Raises ValueError for one that a vector cannot be trained with; the text names it.
+    Raises ValueError, naming the optimizer, if it cannot train a flat vector.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class TorchOptimizer:
         self._scalars = form.scalars
         self._optimizer = self._make()
         self._next_step = -1
-        """After the one that was done last. Any other comes when a state was loaded, or a step undone."""
+        """The expected next step. A different one means that a state was loaded or a step undone."""
 
     def vectors(self) -> Mapping[str, Tensor]:
         return self._vectors
@@ -151,7 +151,7 @@ class TorchOptimizer:
         return any(bool(held.any()) for held in self._held().values())
 
     def _state(self, step: int) -> dict[str, Any]:
-        """Return what torch keeps after so many steps, in our memory."""
+        """Return torch's optimizer state after `step` steps, backed by our memory."""
         if self._count is None:
             return dict(self._held())
         counted = torch.full_like(self._count, step) if isinstance(self._count, Tensor) else step

@@ -1,4 +1,4 @@
-"""What the optimizer does at which step, and to which parameters. No torch: status and tests read it too."""
+"""Learning rate schedule and weight decay selection. Torch-free, for use by status and tests."""
 
 from __future__ import annotations
 
@@ -35,5 +35,5 @@ def learning_rate(
 
 
 def is_decayed(name: str, shape: Sequence[int]) -> bool:
-    """Say whether weight decay applies: to matrices, not to norms, biases and embeddings."""
+    """Return whether weight decay applies: to matrices, but not to norms, biases or embeddings."""
     return len(shape) >= 2 and not name.startswith("embedding.")

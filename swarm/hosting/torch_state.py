@@ -1,8 +1,8 @@
-"""What an optimizer of torch keeps for a vector of parameters, and whether it can train one at all.
+"""Inspects a torch optimizer's state, and whether it can train a flat parameter vector.
 
-A hosted module is one vector. That changes nothing for an optimizer that treats every number by itself; one that looks at a
-whole matrix, such as Muon or Adafactor, would compute something else without a word. Nobody can list the optimizers that
-there will be, so each is tried on three numbers, once together and once apart.
+Flattening does not affect elementwise optimizers, but matrix-wise ones such as Muon or Adafactor
+would silently compute something else. Future optimizers cannot be listed, so each is tested on
+three values, once as a single vector and once as separate parameters.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ MakeTorch: TypeAlias = Callable[..., torch.optim.Optimizer]
 """(parameters, lr=...) -> an optimizer."""
 
 STEP: Final = "step"
-"""Under this name torch counts steps."""
+"""torch's key for the step counter."""
 _VALUES: Final = (0.01, -1.0, 30.0)
-"""Far apart, so that whatever depends on the norm of all shows."""
+"""Widely spaced, to expose any dependence on the overall norm."""
 _GRADIENTS: Final = ((1.0, -2.0, 0.1), (3.0, 0.5, -0.1), (1.0, -1.0, 2.0))
 _RATE: Final = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class StateForm:
-    """What is kept for a vector (n,), by name."""
+    """The structure of an optimizer's state for a vector (n,), by name."""
 
     vectors: Mapping[str, torch.dtype]
-    """Of (n,) each."""
+    """Each has shape (n,)."""
     scalars: Mapping[str, Tensor]
-    """Single numbers, all 0, but for the count of steps."""
+    """The scalars other than the step counter, all 0."""
     count: Tensor | int | None
-    """An example of how the steps are counted; None: they are not."""
+    """An example of the step counter, or None if there is none."""
 
 
 def state_form(make: MakeTorch, *, like: Tensor) -> StateForm:
-    """Return what the optimizer keeps for vectors of this dtype and device.
+    """Return the structure of the optimizer's state for vectors of this dtype and device.
 
-    Raises ValueError when it cannot train a vector as it would train a module's parameters; the text names it.
+    Raises ValueError, naming the optimizer, if flattening the parameters would change its results.
     """
     whole = torch.tensor(_VALUES, dtype=like.dtype, device=like.device)
     name = name_of(make)
@@ -64,7 +64,7 @@ def state_form(make: MakeTorch, *, like: Tensor) -> StateForm:
 
 
 def closure_problem(optimizer: torch.optim.Optimizer) -> str | None:
-    """Say that an optimizer computes the loss itself, several times for a step, as LBFGS does; None: it does not."""
+    """Return an error message if the optimizer re-evaluates the loss within a step, like LBFGS."""
     # The class's own method: schedules put a wrapper into the object.
     _, *known = inspect.signature(type(optimizer).step).parameters.values()
     wanted = [
@@ -79,10 +79,10 @@ def closure_problem(optimizer: torch.optim.Optimizer) -> str | None:
 
 
 def fresh_state(optimizer: torch.optim.Optimizer) -> Any:
-    """Return the state that such an optimizer begins with, for the same parameters.
+    """Return the initial state of such an optimizer for the same parameters.
 
-    For most that is none, since they make it at their first step; Adagrad wants it to be there. Somebody's own class may not be
-    made as torch's are, and is taken for one of the former.
+    It is empty for most, which initialize lazily, but Adagrad requires it. A custom class whose
+    constructor differs from torch's is assumed to initialize lazily.
     """
     kind = type(optimizer)
     known = inspect.signature(kind).parameters
@@ -98,7 +98,7 @@ def fresh_state(optimizer: torch.optim.Optimizer) -> Any:
 
 
 def name_of(make: Any) -> str:
-    """Name an optimizer as people write it, `torch.optim.LBFGS`."""
+    """Return an optimizer's public name, such as `torch.optim.LBFGS`."""
     while isinstance(make, functools.partial) or hasattr(make, "__wrapped__"):
         make = make.func if isinstance(make, functools.partial) else make.__wrapped__
     name = getattr(make, "__qualname__", repr(make))

@@ -1,1 +1,1 @@
-"""The state of a stage as bytes: snapshots, transfer to a joiner, export of the whole model."""
+"""Model state as bytes: snapshots, checkpoints and transfer to joining peers."""

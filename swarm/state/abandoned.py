@@ -1,6 +1,6 @@
-"""Checkpoints of work that a node had to leave behind when it adopted another lineage. No torch here.
+"""Checkpoints of work that a node abandoned when it adopted another lineage. Torch-free.
 
-abandoned/391-369/outer/0000-000000000391.json   the state of step 391, with 369 steps that the run lacks
+abandoned/391-369/outer/0000-000000000391.json   step 391, with 369 steps that the run lacks
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.state.checkpoint import Checkpoint, scan
 
 ABANDONED: Final = "abandoned"
-"""In a run's folder. Each directory in it is laid out like that of the checkpoints."""
+"""Subdirectory of a run directory. Each entry has the layout of the checkpoint directory."""
 _NAME: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})")
 _LARGEST_KEPT: Final = 2
 
@@ -24,7 +24,7 @@ _LARGEST_KEPT: Final = 2
 class Abandoned:
     step: int
     steps: int
-    """How many of them the adopted state did not have."""
+    """Number of steps that the adopted state lacked."""
     checkpoint: Path | None = None
     """Its directory; None if it could not be written."""
 
@@ -32,7 +32,7 @@ class Abandoned:
         return run_folder / ABANDONED / f"{self.step}-{self.steps}"
 
     def notice(self, run: RunSpec) -> str:
-        """Return what the operator is told."""
+        """Return the message for the operator."""
         text = (
             f"this node left {self.steps:,} steps of training behind at step {self.step:,},"
             " to join members that had trained without it; "
@@ -51,7 +51,7 @@ class Abandoned:
 
 
 def scan_abandoned(run_folder: Path) -> list[Abandoned]:
-    """Return what a run's folder has, the most work first."""
+    """List the abandoned checkpoints in a run directory, most steps first."""
     paths = (run_folder / ABANDONED).glob("*")
     names = ((path, _NAME.fullmatch(path.name)) for path in paths)
     found = [Abandoned(int(name[1]), int(name[2]), path) for path, name in names if name]

@@ -1,9 +1,9 @@
-"""At which versions a part is checkpointed. Pure: told of versions and times, it has no clock.
+"""Decides at which versions a part is checkpointed. Pure: versions and times are passed in.
 
-Replicas, and the stages of a pipeline, must write the same steps, or no step is complete among their disks; and nobody
-is to be asked for that. So each takes the versions that are multiples of a power of two, the smallest that takes
-`every_s` or longer at the part's own pace. Peers that measure the pace a little differently, or want other intervals,
-differ by powers of two: what the rarer one writes, the others have as well.
+Replicas and pipeline stages must save the same steps without coordination, or no step is complete
+across their disks. Each saves at multiples of the smallest power of two that takes at least `every_s`
+at its own step rate. Differing rates or intervals change this by a power of two, so the checkpoints
+of the less frequent writer are a subset of the others'.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from collections import deque
 from typing import Final
 
 _PACE_OVER: Final = 32
-"""Versions over which the pace is measured."""
+"""Number of versions over which the step rate is measured."""
 _PACE_MIN: Final = 4
 BYTES_PER_S: Final = 5e6
-"""Of one part, on average: 0.4 TB a day. A large model written every minute would wear out the disk of a volunteer in a year."""
+"""Mean write rate per part (0.4 TB a day). Saving a large model every minute wears out a disk in a year."""
 LOSS_MAX_S: Final = 1800.0
 """Limiting disk wear never puts more work than this at risk."""
 _PACE_KNOWN_S: Final = 300.0
-"""After this time the pace is known, however few versions there were."""
+"""After this time, the step rate counts as known regardless of the number of versions."""
 
 
 def _spacing_s(every_s: float, size_bytes: int, limit_s: float) -> float:
@@ -28,11 +28,11 @@ def _spacing_s(every_s: float, size_bytes: int, limit_s: float) -> float:
 
 
 class Cadence:
-    """Of one part.
+    """The checkpoint schedule of one part.
 
     Args:
-      every_s: seconds between checkpoints, at least.
-      every: versions between checkpoints; replaces `every_s`.
+      every_s: Minimum seconds between checkpoints.
+      every: Versions between checkpoints. Overrides `every_s`.
     """
 
     def __init__(self, *, every_s: float, every: int | None = None) -> None:
@@ -40,10 +40,10 @@ class Cadence:
         self._every = every
         self._seen: deque[tuple[float, int]] = deque(maxlen=_PACE_OVER)
         self.size_bytes = 0
-        """Of the file that was written last: a large one is written less often."""
+        """Size of the last checkpoint. Large ones are written less often."""
 
     def is_due(self, now_s: float, version: int) -> bool:
-        """Take note of a version reached, and tell whether it is to be written."""
+        """Record that a version was reached, and return whether to save it."""
         if self._seen and version <= self._seen[-1][1]:
             self._seen.clear()  # it went back: an older state was loaded
         self._seen.append((now_s, version))
@@ -51,7 +51,7 @@ class Cadence:
         return version > 0 and interval is not None and version % interval == 0
 
     def _interval(self) -> int | None:
-        """Return the power of two; None while the pace is not known."""
+        """Return the power of two, or None while the step rate is unknown."""
         (first_s, first), (last_s, last) = self._seen[0], self._seen[-1]
         if last - first < _PACE_MIN and last_s - first_s < _PACE_KNOWN_S:
             return None
@@ -63,21 +63,17 @@ class Cadence:
 
 
 class OwnCadence:
-    """Of a part that no other node writes, such as an expert, so that any version will do: as far apart as is wanted.
-
-    Args:
-      every_s, every: as above.
-    """
+    """Like `Cadence`, but unaligned, for a part that no other node saves, such as an expert."""
 
     def __init__(self, *, every_s: float, every: int | None = None) -> None:
         self._every_s = every_s
         self._every = every
         self._written: tuple[float, int] | None = None
         self.size_bytes = 0
-        """Of the file that was written last: a large one is written less often."""
+        """Size of the last checkpoint. Large ones are written less often."""
 
     def is_due(self, now_s: float, version: int) -> bool:
-        """Tell whether this version is to be written; the first one is, once there is something to lose."""
+        """Return whether to save this version. The first with any progress to lose is saved."""
         if self._written is None:
             return version > 0
         written_s, before = self._written

@@ -1,11 +1,10 @@
-"""Checkpoints on disk: which there are, and whether each is what its manifest says. No torch here; writing and loading
-tensors is `swarm.state.checkpoint_tensors`.
+"""Lists and verifies checkpoints without torch. `checkpoint_tensors` saves and loads the tensors.
 
-    checkpoints/stage+2/0000-000000000120.safetensors   the part's tensors, named by parameter and moment
-    checkpoints/stage+2/0000-000000000120.json          its manifest, written last: without it there is no checkpoint
+    checkpoints/stage+2/0000-000000000120.safetensors   tensors, named by parameter and moment
+    checkpoints/stage+2/0000-000000000120.json          manifest; written last, commits the checkpoint
 
-The name is epoch and version, so names sort as the run went on. A manifest is read as something that anybody may have
-written: it names no file but its own, and nothing is used whose size, hash, run or format is another one.
+Names consist of epoch and version, so they sort chronologically. Manifests are untrusted: one can
+refer only to its own file, and a mismatch in size, hash, run or format rejects the checkpoint.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ from murmura.swarm.hosting.progress import advance
 from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
 FOLDER: Final = "checkpoints"
-"""In a run's folder."""
+"""Subdirectory of a run directory."""
 WHOLE: Final = "whole"
-"""In a run's folder: whole checkpoints that somebody asked for, where parts count steps of their own. They stay."""
+"""Run subdirectory for requested full checkpoints, if parts count steps separately. Never expires."""
 FORMAT: Final = 1
-"""Raised when a file could be misread by a program that does not know what has changed."""
+"""Increment it when older programs could misread the files."""
 MANIFEST_BYTES_MAX: Final = 16 * 1024 * 1024
 NOTE_BYTES_MAX: Final = 4 * 1024 * 1024
 TENSORS_SUFFIX: Final = ".safetensors"
@@ -41,30 +40,30 @@ HexDigest = Annotated[str, Size(64, 64)]
 
 
 class CheckpointRefusedError(Exception):
-    """This file is not used; the text says why, for people."""
+    """The checkpoint is rejected. The message is a human-readable reason."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckpointManifest:
-    """What one checkpoint is of, and the hash of its file."""
+    """A checkpoint's metadata and the hash of its file."""
 
     format: Natural
     run: Annotated[str, Size(1, 128)]
-    """RunID: a checkpoint of another run is foreign."""
+    """The RunID, which identifies checkpoints of other runs."""
     part: PartName
     epoch: Natural
     version: Natural
     """Optimizer steps applied, or whatever else the part counts."""
     data_position: Natural
-    """Batches, or steps, after which the data goes on."""
+    """Batches or steps after which data loading resumes."""
     written_unix_s: Annotated[float, Range(0.0)]
     file: Annotated[str, Size(1, 128)]
     byte_count: Natural
     sha256: HexDigest
-    """Of the file. Equal states of one run give equal files, so replicas can compare theirs by it."""
+    """Hash of the file. Equal states of one run give equal files, so replicas can compare it."""
     tensors: Annotated[tuple[NamedSpec, ...], Size(0, TENSORS_MAX)]
     note: Annotated[str, Size(0, 2 * NOTE_BYTES_MAX)] = ""
-    """The mode's own, in base64: a pipeline keeps the record that committed the step."""
+    """Mode-specific data in base64. A pipeline stores the record that committed the step."""
 
     @property
     def note_bytes(self) -> bytes:
@@ -77,7 +76,7 @@ class CheckpointManifest:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """A manifest that can be read and is of this run. Its file is checked by `verify`."""
+    """A readable manifest of this run. `verify` checks its file."""
 
     folder: Path
     manifest: CheckpointManifest
@@ -93,7 +92,7 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A file that looks like a checkpoint and is not used."""
+    """A file that looks like a checkpoint but was rejected."""
 
     path: Path
     reason: str
@@ -106,7 +105,7 @@ class Refused:
 
 
 def folder_name(part: str) -> str:
-    """Spell a part's name so that it is one folder, whatever is in it: `stage/2` -> `stage+2`."""
+    """Escape any part name into a single directory name: `stage/2` -> `stage+2`."""
     name = quote(part, safe="").replace("%2F", "+")
     return "%2E" + name[1:] if name.startswith(".") else name
 
@@ -118,10 +117,10 @@ def stem_of(epoch: int, version: int) -> str:
 def scan(
     folder: Path, run: RunID, *, version_max: int | None = None
 ) -> tuple[list[Checkpoint], list[Refused]]:
-    """Read all manifests below `folder`, newest first, and say which are refused. A missing folder holds none.
+    """Return the valid manifests under `folder` (may be missing), newest first, and the rejected ones.
 
     Args:
-      version_max: the run's last version; one beyond it cannot be this run's.
+      version_max: The run's last version. Later ones cannot belong to this run.
     """
     found: list[Checkpoint] = []
     refused: list[Refused] = []
@@ -156,7 +155,7 @@ def _manifest_paths(folder: Path) -> Iterator[Path]:
 
 
 def read_manifest(path: Path, run: RunID, *, version_max: int | None = None) -> CheckpointManifest:
-    """Read one manifest, its tensors not yet. Raises CheckpointRefusedError."""
+    """Read one manifest without its tensors. Raises CheckpointRefusedError."""
     manifest = _decoded(path)
     if manifest.run != str(run):
         raise CheckpointRefusedError(f"it belongs to another run, {manifest.run[:16]}")
@@ -229,11 +228,11 @@ def expired(
     needed: Collection[str] = (),
     older_bytes_max: int = 0,
 ) -> list[Checkpoint]:
-    """Return what may be deleted: of each part all but the newest `kept`, and what is too old. The newest of all stays.
+    """Return what may be deleted: all but each part's newest `kept`, and anything too old.
 
-    So do those that others, who write more rarely, are likely to have as well: for a part that is written at multiples of
-    n, the newest multiples of 2n, 4n and 8n (see swarm.state.cadence). So does the newest of each `needed` part.
-    Checkpoints at doubling ages stay too, the youngest first, as long as they fit in `older_bytes_max`.
+    Always retained: the newest overall, the newest of each `needed` part, and those that less frequent
+    writers likely share (for interval n, the newest multiples of 2n, 4n and 8n; see `cadence`).
+    Checkpoints at doubling ages are also retained, youngest first, within `older_bytes_max`.
     """
     newest_first = sorted(checkpoints, key=lambda c: c.manifest.order, reverse=True)
     stay = set(newest_first[:1])
@@ -274,6 +273,6 @@ def _at_doubling_ages(newest_first: list[Checkpoint]) -> list[Checkpoint]:
 
 
 def delete(checkpoint: Checkpoint) -> None:
-    """Remove one, its manifest first: what is left of it then is no checkpoint. Raises OSError."""
+    """Delete a checkpoint, manifest first so that leftovers are ignored. Raises OSError."""
     checkpoint.manifest_file.unlink(missing_ok=True)
     checkpoint.file.unlink(missing_ok=True)

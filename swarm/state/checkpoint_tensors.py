@@ -1,7 +1,7 @@
-"""The tensors of a checkpoint: written as one safetensors file beside a manifest, and loaded again.
+"""Saves and loads a checkpoint's tensors as one safetensors file next to its manifest.
 
-The file is written piece by piece from the tensors' own memory, so it needs no second copy, and neither a write nor a
-hash holds the interpreter: the event loop and the compute thread go on.
+The file is streamed from the tensors' memory, so no second copy is needed. Writing and hashing
+release the GIL, so the event loop and the compute thread keep running.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def write_checkpoint(
     *,
     now_unix_s: float,
 ) -> Checkpoint:
-    """Write a part's state below `folder`, whole or not at all, on disk before it counts. Raises OSError."""
+    """Write a part's state under `folder`, atomically and durably. Raises OSError."""
     return Draft(folder, run, part, version, tensors).commit(facts, now_unix_s=now_unix_s)
 
 

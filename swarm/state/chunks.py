@@ -1,6 +1,6 @@
-"""Fetching something that a manifest describes, chunk by chunk, from several donors at once. No torch here.
+"""Downloads the chunks of a manifest from several donors in parallel. Does not import torch.
 
-What it is fetched into, memory or a file, is the caller's.
+The caller provides the destination, in memory or in a file.
 """
 
 from __future__ import annotations
@@ -41,29 +41,29 @@ PREPARE_BYTES_PER_S = 10e6
 """The slowest that a donor may copy and hash a state."""
 _NO_VERSION = (1 << 62) - 1
 _STALLED_S = 120.0
-"""A fetch to which no donor adds a chunk for so long is given up: busy donors are waited for, but not for ever."""
+"""A fetch fails after this long without a new chunk, which bounds the wait for busy donors."""
 
 
 class FetchError(Exception):
-    """No donor could give the state. Worth a retry: membership changes all the time."""
+    """No donor could provide the state. Retryable, because membership keeps changing."""
 
 
 class Target(Protocol):
-    """Where chunks go."""
+    """The destination of the chunks."""
 
     def chunk(self, index: int) -> memoryview:
-        """Return the memory of one chunk. What is written there counts only once its hash was right."""
+        """Return the buffer of one chunk. Its contents are valid only after the hash check."""
         ...
 
 
 class ChunkFetch:
-    """Of one part at one version.
+    """Fetches one part at one version.
 
     Args:
-      version: None takes the donor's newest.
-      service: that has it.
-      progress: told (bytes done, bytes in all).
-      prepare_s: further time for a donor to make the manifest, as long as it responds to probes.
+      version: None selects the donor's newest.
+      service: The service to fetch from.
+      progress: Called with (bytes done, total bytes).
+      prepare_s: Extra time for a donor to build the manifest, as long as it responds to probes.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class ChunkFetch:
         self._progress = progress
 
     async def manifest(self, donors: Sequence[PeerID]) -> tuple[PeerID, Manifest]:
-        """Return the first manifest that a donor gives, and who gave it. Raises FetchError."""
+        """Return the first donor to provide a manifest, and that manifest. Raises FetchError."""
         problem = "there is no donor"
         for donor in donors:
             try:
@@ -101,9 +101,9 @@ class ChunkFetch:
         raise FetchError(f"no manifest of {self._part}: {problem}")
 
     async def confirm(self, manifest: Manifest, witnesses: Sequence[PeerID]) -> list[PeerID]:
-        """Return which of others hold this very state. Who has gone on, or does not answer, says nothing.
+        """Return the witnesses that hold this exact state. Those that are ahead or silent abstain.
 
-        Raises FetchError when more of them hold another one than this, its donor counted in.
+        Raises FetchError if more peers hold a different state than this one, counting its donor.
         """
         roots: dict[PeerID, bytes] = {}
 
@@ -151,7 +151,7 @@ class ChunkFetch:
         scope.cancel()
 
     async def run(self, plan: FetchPlan, target: Target, manifest: Manifest) -> None:
-        """Fetch what the plan lacks into the target. Raises FetchError when no donor can give it."""
+        """Fetch the plan's missing chunks into the target. Raises FetchError if no donor has them."""
         async with trio.open_nursery() as nursery:
             arrived = trio.Event()
             before, stalled_at_s = 0, trio.current_time() + _STALLED_S
@@ -222,7 +222,7 @@ def _store(target: memoryview, data: memoryview, digest: bytes) -> bool:
 
 
 def as_bytes_tensor(data: bytes | memoryview) -> WireTensor:
-    """Return bytes as a manifest or chunk is sent."""
+    """Wrap the bytes of a manifest or chunk for sending."""
     return WireTensor(TensorSpec("uint8", (len(data),)), memoryview(data))
 
 

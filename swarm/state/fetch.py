@@ -1,17 +1,16 @@
-"""Which chunk to ask of which donor: the plan of one state transfer. Pure: no clock, no IO, no torch.
+"""Schedules the chunk requests of one state transfer. Pure: no clock, I/O or torch.
 
-Rules:
-- A donor has at most `per_donor` chunks in flight, a chunk is asked of one donor at a time, lowest chunk first.
-- A donor that sends bytes with the wrong hash lied or is broken: it is blamed and never asked again.
-- A donor that fails (unreachable, too slow, hung up) loses its chunks to others; after `failures_max` failures in a row
-  it is not asked again either. A donor that is busy is asked again when its wait is over, however often.
-- Whatever arrived stays: a new donor may be added at any time and the transfer resumes where it was.
+- Chunks are requested lowest first, from one donor at a time, with at most `per_donor` in flight each.
+- A donor that sends a chunk with the wrong hash is Byzantine or faulty. It is blamed and dropped.
+- If a donor fails (unreachable, too slow, disconnected), its chunks are reassigned, and after
+  `failures_max` consecutive failures it is dropped. A busy donor is retried after its wait, without limit.
+- Received chunks are kept, so a donor can be added at any time and the transfer resumes.
 
-| chunk | what happens |
+| chunk state | meaning |
 |---|---|
-| wanted | `next_requests` may hand it out |
-| in flight | one donor owes it; an answer, a failure or the loss of the donor ends that |
-| done | its bytes had the committed hash |
+| wanted | `next_requests` may assign it |
+| in flight | assigned to one donor until it responds, fails or is lost |
+| done | its bytes matched the committed hash |
 """
 
 from __future__ import annotations
@@ -26,16 +25,16 @@ from murmura.protocols.ids import PeerID
 from murmura.swarm.state.manifest import Manifest
 
 PER_DONOR: Final = 2
-"""One on the way and one waiting, so that the link is never idle."""
+"""One in flight and one queued, so that the link is never idle."""
 FAILURES_MAX: Final = 3
 
 
 class Arrival(enum.Enum):
-    """What became of a chunk's bytes."""
+    """The outcome of receiving a chunk."""
 
     STORED = "stored"
     LATE = "late"
-    """Nobody waits for it any more: another donor was quicker, or this one had been given up."""
+    """No longer awaited: another donor was faster, or this one was dropped."""
     FALSE = "false"
     """The hash is wrong: the donor is to blame."""
 
@@ -53,7 +52,7 @@ class _Donor:
     chunks: set[int] = field(default_factory=set)
     """In flight."""
     failures: int = 0
-    """In a row."""
+    """Consecutive failures."""
     blamed: bool = False
     not_before_s: float = 0.0
 
@@ -87,26 +86,26 @@ class FetchPlan:
 
     @property
     def stuck(self) -> bool:
-        """Chunks are missing and no donor is left to ask: find another one (`add_donor`) or another snapshot."""
+        """Chunks are missing and no donor is left. Call `add_donor` or use another snapshot."""
         return not self.done and not any(self._is_usable(donor) for donor in self._donors.values())
 
     @property
     def blamed(self) -> tuple[PeerID, ...]:
-        """Donors that sent false bytes, sorted."""
+        """Donors that sent corrupt chunks, sorted."""
         return tuple(sorted(peer for peer, donor in self._donors.items() if donor.blamed))
 
     def add_donor(self, peer: PeerID) -> None:
-        """Let a peer be asked. One that was blamed or given up stays out."""
+        """Add a donor, unless it was already blamed or dropped."""
         self._donors.setdefault(peer, _Donor())
 
     def have(self, chunk: int) -> None:
-        """Take note of a chunk that is here from before."""
+        """Mark a chunk as already present."""
         if chunk in self._wanted:
             self._wanted.remove(chunk)
             self._take(chunk)
 
     def next_requests(self, now_s: float) -> list[ChunkRequest]:
-        """Return what to ask now; all of it counts as in flight from here on."""
+        """Return the requests to send now, and mark them as in flight."""
         requests = []
         for chunk in sorted(self._wanted):
             donor = self._least_loaded(now_s)
@@ -118,7 +117,7 @@ class FetchPlan:
         return requests
 
     def wake_at_s(self) -> float | None:
-        """Return when `next_requests` may have something to say because a busy donor's wait ends; None if never."""
+        """Return when a busy donor's wait ends and `next_requests` should be called, or None."""
         waits = [
             donor.not_before_s
             for donor in self._donors.values()
@@ -147,7 +146,7 @@ class FetchPlan:
         self.bytes_done += min(size, self._byte_count - chunk * size)
 
     def on_failure(self, donor: PeerID, chunk: int) -> None:
-        """The donor did not answer, or said no."""
+        """Record that the donor did not respond or refused."""
         state = self._state_of(donor)
         state.failures += 1
         if self._is_usable(state):

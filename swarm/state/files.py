@@ -1,4 +1,4 @@
-"""Files that are there whole or not at all, also after a power cut."""
+"""Atomic file writes that survive a power failure."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ PARTIAL_SUFFIX: Final = ".partial"
 
 @contextmanager
 def replacing(path: Path) -> Iterator[BinaryIO]:
-    """Write a file under a temporary name; it takes its own once all of it is on disk. Raises OSError.
+    """Write to a temporary file, then sync and rename it to `path`. Raises OSError.
 
-    The file is not buffered: use `write_all`, a disk that fills up takes what fits.
+    The file is unbuffered, so use `write_all`: a nearly full disk causes short writes.
     """
     temporary = path.with_name(path.name + PARTIAL_SUFFIX)
     try:
@@ -30,7 +30,7 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
 
 
 def publish(temporary: Path, path: Path, *, mode: int | None = None) -> None:
-    """Give a complete file its name, once all of it is on disk. Raises OSError."""
+    """Sync a complete file and rename it to `path`. Raises OSError."""
     with temporary.open("rb+") as file:
         if mode is not None:
             os.fchmod(file.fileno(), mode)
@@ -40,14 +40,14 @@ def publish(temporary: Path, path: Path, *, mode: int | None = None) -> None:
 
 
 def write_all(file: BinaryIO, data: bytes | memoryview) -> None:
-    """Write all of it. Raises OSError."""
+    """Write all of `data`, retrying short writes. Raises OSError."""
     rest = memoryview(data)
     while rest:
         rest = rest[file.write(rest) :]
 
 
 def _sync_folder(folder: Path) -> None:
-    """Have the new name on disk as well: without this a power cut may take it back."""
+    """Sync the directory, so that the rename survives a power failure."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)

@@ -1,8 +1,8 @@
-"""The initial state of a part of a run that goes on from another run's checkpoint (`[start]`).
+"""The initial state of a part when a run starts from another run's checkpoint (`[start]`).
 
-Atoms are named by parameter and moment, so parts can be made of the files of other parts, such as stages of another split. A
-node takes them from its disk; what is not there it fetches from members that have it. The list of files counts once it has the hash
-that the run names, and a file once it has the hash that the list names, so nobody need be trusted.
+Tensors are named by parameter and moment, so a part can be assembled from other parts' files, such as
+stages of a different split. Files missing on disk are fetched from members. No peer is trusted: the
+run file has the hash of the file list, and the list has the hash of each file.
 """
 
 from __future__ import annotations
@@ -57,30 +57,30 @@ from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
 log = logging.getLogger(__name__)
 
 PREFIX: Final = "start/"
-"""Of the names under which the `state` service has the checkpoint's parts."""
+"""Prefix of the checkpoint's part names in the `state` service."""
 _AGAIN_S: Final = 1.0
 _CALL_S: Final = 10.0
 _SNAPSHOTS_MAX: Final = 3
 _FAULTY_MAX: Final = 3
 _GROUPS_MAX: Final = 4096
-"""Each costs a hash of some kilobytes. All but one of 1,000 are tried, all but three of 20."""
+"""Each group costs hashing a few kilobytes. Enough to leave out one peer of 1,000, or three of 20."""
 _CLAIMED_MAX: Final = 1024
-"""Files of a list that is looked at, unless this run's own would have more: hashing them takes time."""
+"""Maximum files in a claimed list, to bound hashing time, unless this run's own list is longer."""
 _SHARE_MAX: Final = 4
 _SPARE_BYTES: Final = 64 << 20
-"""A file may have so many times a fair share of the model, and that much besides: bounds what a liar can make us fetch."""
+"""Added to a multiple of a part's fair share to cap the file size a Byzantine peer can make us fetch."""
 
 
 class StartMisfitError(ValueError):
-    """The checkpoint is the one that is named, and has not what this run's model needs."""
+    """The checkpoint is the specified one, but lacks what this run's model needs."""
 
 
 class InitialState:
-    """What a run begins from, on one node.
+    """A run's starting checkpoint on one node.
 
     Args:
-      folder: of the run that begins.
-      parts: in how many the model is cut; bounds what a file of it may have.
+      folder: The new run's directory.
+      parts: Number of parts the model is split into, which bounds the file size.
     """
 
     def __init__(
@@ -95,9 +95,9 @@ class InitialState:
         self.problem = ""
         """Why a part of this run has no state yet."""
         self.members: Callable[[], Sequence[PeerID]] = tuple
-        """Whom to ask for what is not here; set by the peer."""
+        """Returns the peers to fetch missing files from. Set by the peer."""
         self.syncing: Callable[[str], None] = lambda reason: None
-        """Told what is waited for."""
+        """Called with the reason for waiting."""
         self.snapshots = Snapshots(
             self._part, codec, codec, asked_max=_SNAPSHOTS_MAX, folder=folder
         )
@@ -108,23 +108,23 @@ class InitialState:
         self._codec = codec
         self._here: list[Checkpoint] | None = None
         self._files: Files | None = None
-        """The list, once its hash was right."""
+        """The file list, once its hash is verified."""
         self._steps: dict[str, int] = {}
-        """That each file which was read has behind it: the run's, or its own."""
+        """Steps completed by each file that was read: the run's count or its own."""
         self._false: set[PeerID] = set()
-        """Members that have named or sent what is not so: they are not fetched from again."""
+        """Members that made false claims or sent wrong data. They are not fetched from again."""
 
     async def tensors(
         self, specs: Mapping[str, TensorSpec], *, part: str | None = None
     ) -> Mapping[str, Tensor]:
-        """Return the state of a part, from here or from others; waits until it can be had.
+        """Return a part's state from disk or from peers, waiting until it is available.
 
-        After an amendment a run starts from itself, with parameters and step only.
+        After an amendment, a run starts from its own parameters and step only.
 
         Args:
-          part: the one file that has it; None: its tensors may lie in several, and each has one name in all of them.
+          part: The single file to read. With None, uniquely named tensors may span several files.
         Raises:
-          StartMisfitError: it never can.
+          StartMisfitError: The checkpoint can never provide the state.
         """
         if self._start.run == self._folder.name:
             while not parameters_file(self._folder, self._start.sha256).exists():
@@ -157,7 +157,7 @@ class InitialState:
     async def _from_disk(
         self, specs: Mapping[str, TensorSpec], part: str | None = None
     ) -> Mapping[str, Tensor]:
-        """Take the part's atoms from the files here. Raises StartMissingError, StartMisfitError."""
+        """Load the part's tensors from local files. Raises StartMissingError, StartMisfitError."""
         here = await self._scanned()
         if self._files is None:
             self._files = files_of(whole_here(self._start, here))
@@ -211,7 +211,7 @@ class InitialState:
     # --- from others ---
 
     async def _ask_members(self) -> dict[PeerID, StartReply]:
-        """Ask all at once what they have, and find the list if their files and ours have the right hash together."""
+        """Query all members in parallel, and look for the right file list among their files and ours."""
         replies: dict[PeerID, StartReply] = {}
         members = list(self.members())
         async with trio.open_nursery() as nursery:
@@ -258,7 +258,7 @@ class InitialState:
     async def _fetch(
         self, peer: PeerID, file: StartFile, specs: Mapping[str, TensorSpec]
     ) -> Checkpoint | None:
-        """Fetch one file from its member, and keep it if it has the hash of the list."""
+        """Fetch one file from a member, and keep it if its hash matches the list."""
         expected = {tensor.name: tensor.spec for tensor in file.tensors}
         fair = sum(spec.byte_count for spec in specs.values()) * self._parts
         if sum(s.byte_count for s in expected.values()) > _SHARE_MAX * fair + _SPARE_BYTES:
@@ -291,7 +291,7 @@ class InitialState:
         return None
 
     def _write(self, file: StartFile, tensors: Mapping[str, Tensor]) -> Checkpoint:
-        """Write what came as the file that it was: equal states of one run give equal files. In a thread."""
+        """Recreate the original file from its tensors (serialization is deterministic). Runs in a thread."""
         return write_checkpoint(
             self._folder / FETCHED, RunID.from_text(self._start.run), file.part, self._start.step, tensors,
             PartFacts(epoch=file.epoch), now_unix_s=file.written_unix_s,
@@ -312,7 +312,7 @@ class InitialState:
         return isinstance(part, str) and part.startswith(PREFIX)
 
     def beside(self, wire: Mapping[str, Endpoint]) -> Mapping[str, Endpoint]:
-        """Return a mode's services with `start`, and with the checkpoint's files in its `state`."""
+        """Add the `start` service to a mode's services, and the checkpoint's files to its `state`."""
         state = wire[STATE_SERVICE]
 
         async def answer_state(incoming: Incoming) -> Answer:
@@ -326,7 +326,7 @@ class InitialState:
         }
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call of the `start` service: say which files are here."""
+        """Handle a `start` call by listing the local files."""
         here = await self._scanned()
         chosen = (
             {c.manifest.part: c for c in reversed(here)}
@@ -342,7 +342,7 @@ class InitialState:
         return Answer(encode(StartReply(tuple(files[:FILES_MAX]))))
 
     def _part(self, name: str) -> Part | None:
-        """Offer a file that is here as a part; it is read, and verified, by the codec's thread."""
+        """Offer a local file as a part. The codec thread reads and verifies it."""
         chosen = listed(self._files or files_of(self._here or ()), self._here or ())
         checkpoint = chosen.get(name.removeprefix(PREFIX))
         if checkpoint is None:
@@ -379,10 +379,10 @@ def _overlap(checkpoint: Checkpoint, specs: Mapping[str, TensorSpec]) -> bool:
 
 
 def find_list(start: StartSpec, own: Files, claims: Sequence[Files]) -> Files | None:
-    """Return the list of files that has the right hash, out of ours and what others say; None when there is none.
+    """Return the file list with the right hash, built from our files and peers' claims, or None.
 
-    All together, each other alone, or all but a few: one liar cannot hide it, nor in a small swarm two or three. With ours or
-    without: where each peer has a model of its own, ours of that step is another one than what is named.
+    Tries all claims, each alone, and all but a few, which tolerates one Byzantine peer (two or three in
+    a small swarm). Also tries without our files, which differ if each peer has its own model.
     """
     groups: Iterator[Sequence[Files]] = ([claim] for claim in claims)
     for count in range(min(len(claims), _FAULTY_MAX) + 1):
@@ -396,7 +396,7 @@ def find_list(start: StartSpec, own: Files, claims: Sequence[Files]) -> Files | 
 
 
 def check_atoms(specs: Mapping[str, TensorSpec], checkpoints: Iterable[Checkpoint]) -> None:
-    """Compare what a part needs with what files have. Raises StartMisfitError."""
+    """Check that the files have the tensors that a part needs. Raises StartMisfitError."""
     found = {t.name: t.spec for c in checkpoints for t in c.manifest.tensors}
     for name in sorted(specs):
         spec, has = specs[name], found.get(name)
@@ -412,7 +412,7 @@ def check_atoms(specs: Mapping[str, TensorSpec], checkpoints: Iterable[Checkpoin
 
 
 def check_whole(specs: Mapping[str, TensorSpec], checkpoints: Iterable[Checkpoint]) -> None:
-    """Compare what a whole model needs with what all files have: no less and no more. Raises StartMisfitError."""
+    """Check that the files have exactly the tensors of the whole model. Raises StartMisfitError."""
     here = list(checkpoints)
     check_atoms(specs, here)
     over = sorted({t.name for c in here for t in c.manifest.tensors} - specs.keys())

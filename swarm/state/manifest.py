@@ -1,8 +1,8 @@
-"""What a snapshot consists of: its tensors, and the hash of every chunk of its bytes. No torch here.
+"""A snapshot's manifest: its tensor specs and the hash of every chunk. Does not import torch.
 
-A snapshot's bytes are its tensors' bytes, little-endian and in C order, one after the other in the order of the
-manifest (sorted by name), cut in chunks of `chunk_bytes`; the last chunk may be shorter. The manifest's hash, the
-root, stands for all of it: who knows the root needs to trust nobody for the rest.
+A snapshot is its tensors' bytes (little-endian, C order), concatenated in name order and split into
+chunks of `chunk_bytes`; the last may be shorter. The manifest's hash, the root, authenticates all of
+it, so a peer that knows the root need not trust the donors.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from murmura.protocols.state_calls import PartName
 from murmura.protocols.untrusted import decode_untrusted
 
 CHUNK_BYTES: Final = 1024 * 1024
-"""One chunk takes a second at 8 Mbit/s: small enough to change donors without losing much."""
+"""One second at 8 Mbit/s, so little is lost when switching donors."""
 CHUNKS_MAX: Final = 1 << 20
 SMALL_CHUNK_BYTES: Final = 64 * 1024
 SMALL_CHUNKS_MAX: Final = 64
-"""Of chunks smaller than that. Each is a call: a state cut into single bytes would never be fetched."""
+"""Maximum number of smaller chunks. Each costs a call, so tiny chunks would stall a fetch forever."""
 TENSORS_MAX: Final = 1 << 16
 MANIFEST_BYTES_MAX: Final = 64 * 1024 * 1024
 
@@ -57,7 +57,7 @@ class Manifest:
     tensors: Annotated[tuple[NamedSpec, ...], Size(0, TENSORS_MAX)]
     chunk_bytes: Annotated[int, Range(1, 64 * 1024 * 1024)]
     chunks: Annotated[tuple[Annotated[bytes, Size(32, 32)], ...], Size(0, CHUNKS_MAX)]
-    """SHA-256 of each."""
+    """SHA-256 of each chunk."""
 
     def __post_init__(self) -> None:
         names = [tensor.name for tensor in self.tensors]
@@ -85,7 +85,7 @@ class Manifest:
 
 
 def manifest_untrusted(raw: bytes | memoryview, root: bytes) -> Manifest:
-    """Decode a manifest that a donor sent. Raises RemoteProtocolError when it is not the one with this root."""
+    """Decode a donor's manifest. Raises RemoteProtocolError if it does not match the root."""
     if len(raw) > MANIFEST_BYTES_MAX or hashlib.sha256(raw).digest() != root:
         raise RemoteProtocolError(
             "these bytes are not the manifest that was asked for: their hash differs"

@@ -1,4 +1,4 @@
-"""One piece of the model that this node holds, whatever the mode: what state transfer, checkpoints and leaving work on."""
+"""A mode-independent piece of the model: the unit of state transfer, checkpointing and handoff."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartFacts:
-    """What a checkpoint says of a part besides its tensors."""
+    """The metadata that a checkpoint stores with a part's tensors."""
 
     epoch: int = 0
-    """Grows when a run, or a peer, goes on from an older version: versions may come again in it."""
+    """Increases when a run or peer resumes from an older version, after which versions may repeat."""
     data_position: int | None = None
-    """Batches, or steps, after which the data goes on; None: as many as the version."""
+    """Batches or steps after which data loading resumes. None uses the version."""
     note: bytes = b""
-    """The mode's own."""
+    """Mode-specific data."""
 
 
 def _no_facts(version: int) -> PartFacts:
@@ -28,7 +28,10 @@ def _no_facts(version: int) -> PartFacts:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """`stage/2`, `model`, `expert/ffn.3.17`: see `protocols.state_calls`. Complete: everything the next step depends on."""
+    """A complete state, such as `stage/2`, `model` or `expert/ffn.3.17`; see `protocols.state_calls`.
+
+    Complete means that it has everything the next step depends on.
+    """
 
     name: str
     version: int
@@ -38,7 +41,7 @@ class Part:
     load: Callable[[Mapping[str, Tensor]], None]
     """Replaces the state by tensors of the same names and shapes; runs on the compute thread."""
     facts: Callable[[int], PartFacts] = field(default=_no_facts)
-    """Of one version; on the event loop."""
+    """Returns the metadata of a version; runs on the event loop."""
     matches: Callable[[bytes], bool] = lambda note: True
     """Whether a checkpoint of the same version, given its note, holds this state."""
     needs: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""A small file of one run that is used whole or not at all, such as a vote.
+"""A small checksummed file of one run, such as a vote, that is accepted or rejected as a whole.
 
 It is a msgpack map: `format`, `run`, `body` (msgpack again) and `sha256` of the body.
 """
@@ -23,7 +23,7 @@ BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 class FileRefusedError(Exception):
-    """The file is there and cannot be used; says why."""
+    """The file exists but is unusable. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +72,7 @@ def _body_of(raw: bytes, run: RunID) -> bytes:
 
 
 def write_sealed(path: Path, run: RunID, body: Any) -> None:
-    """Have plain data on disk when it returns. In a thread. Raises OSError."""
+    """Write plain data durably. Blocks, so call it in a thread. Raises OSError."""
     packed = bytes(msgpack.packb(body))
     digest = hashlib.sha256(packed).digest()
     envelope = _Envelope(format=FORMAT, run=str(run), body=packed, sha256=digest)

@@ -1,6 +1,6 @@
-"""The state of one part at one version, as bytes that never change, and back.
+"""Converts a part's state at one version to and from immutable bytes.
 
-A snapshot owns a copy, so it can be served for as long as anybody fetches it while training goes on.
+A snapshot owns a copy, so it can be served for as long as needed while training continues.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec, check
 from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, from_wire, spec_of
 
 _RESIDENT_CHUNKS: Final = 16
-"""Of a download: more than wait to be stored at one time."""
+"""Resident chunks of a download. Exceeds the number that can be waiting to be stored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,16 +114,16 @@ class Packed:
 
 
 class Restore:
-    """A snapshot being received: memory for all of it, filled chunk by chunk."""
+    """A snapshot being received into a preallocated buffer, chunk by chunk."""
 
     def __init__(
         self, manifest: Manifest, expected: dict[str, TensorSpec], folder: Path | None = None
     ) -> None:
-        """Allocate for a manifest. Raises RemoteProtocolError when it is not of the part we expect.
+        """Allocate the buffer. Raises RemoteProtocolError if the manifest is not of the expected part.
 
         Args:
-          expected: what the local part needs (`expected_specs`), which also bounds what is allocated.
-          folder: where a large state is spooled.
+          expected: The local part's tensors (`expected_specs`), which also bound the allocation.
+          folder: Directory in which a large state is spooled.
         """
         check_tensors_untrusted(manifest, expected)
         self.manifest = manifest
@@ -143,10 +143,10 @@ class Restore:
         return self._data[span.start : span.stop]
 
     def finish_untrusted(self) -> dict[str, Tensor]:
-        """Return the tensors, sharing the received memory. Raises RemoteProtocolError for a value that is not finite.
+        """Return views of the received tensors. Raises RemoteProtocolError for non-finite values.
 
-        Only call it once every chunk had its hash. Then a bad value is not the donor's fault but that of the members
-        who committed the state; still nothing of it may reach our weights.
+        Call it only after all chunks are verified. A bad value is then the fault of the members that
+        committed the state, not of the donor, but it must still not reach our weights.
         """
         tensors = self._packed.unpack_untrusted("the snapshot's ")
         if "step" in tensors and int(tensors["step"]) != self.manifest.version:

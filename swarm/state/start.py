@@ -1,7 +1,7 @@
-"""The checkpoint that a run begins from, as far as it is on this disk. No torch here.
+"""Finds the local files of the checkpoint that a run starts from. Does not import torch.
 
-Its files are those of another run, in that run's folder; what was fetched of them lies in the folder of the run that
-begins. Which files belong together is said by a list of them, whose hash the run file names (`protocols.run.start`).
+They are in the source run's directory or, if fetched, in the new run's. A file list defines which
+files belong together, and the run file has its hash (`protocols.run.start`).
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from murmura.protocols.run.start import StartSpec, start_digest
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, scan
 
 FETCHED: Final = "start"
-"""In a run's folder: the files of the checkpoint it began from, as other nodes sent them."""
+"""Run subdirectory for files of the starting checkpoint that were fetched from other nodes."""
 AMENDMENTS: Final = "amendments"
-"""In a run's folder: its amendments and the files that they name."""
+"""Run subdirectory for amendments and the files that they refer to."""
 PARAMETERS_SUFFIX: Final = ".parameters"
 """A safetensors file with the trained parameters, under their names in the run."""
 Files: TypeAlias = dict[str, str]
@@ -25,7 +25,7 @@ Files: TypeAlias = dict[str, str]
 
 
 class StartMissingError(Exception):
-    """The checkpoint is not here, or not whole, or another one; the text says which, for people."""
+    """The checkpoint is missing, incomplete or a different one. The message tells the user which."""
 
 
 def parameters_file(folder: Path, sha256: str) -> Path:
@@ -34,10 +34,10 @@ def parameters_file(folder: Path, sha256: str) -> Path:
 
 
 def checkpoints_for(start: StartSpec, folder: Path) -> list[Checkpoint]:
-    """Return what this disk has of the step that is named. Files are not verified yet.
+    """Return the local checkpoints of the specified step, without verifying their files.
 
     Args:
-      folder: of the run that begins; runs are folders side by side.
+      folder: The new run's directory. Run directories are siblings.
     """
     run = RunID.from_text(start.run)
     found = [
@@ -53,7 +53,7 @@ def checkpoints_for(start: StartSpec, folder: Path) -> list[Checkpoint]:
 
 
 def files_of(checkpoints: Iterable[Checkpoint]) -> Files:
-    """List them. Of two files for one part the first counts."""
+    """Build the file list. If a part has two files, the first wins."""
     files: Files = {}
     for checkpoint in checkpoints:
         files.setdefault(checkpoint.manifest.part, checkpoint.manifest.sha256)
@@ -63,10 +63,10 @@ def files_of(checkpoints: Iterable[Checkpoint]) -> Files:
 def whole_starts(
     run: RunID, checkpoints: Iterable[Checkpoint], parts: Collection[str]
 ) -> list[StartSpec]:
-    """Return the starts that these checkpoints of one run are enough for, newest first.
+    """Return the starts for which these checkpoints of one run are complete, newest first.
 
     Args:
-      parts: all that a whole checkpoint of the run has.
+      parts: All parts of a full checkpoint of the run.
     """
     by_order: dict[tuple[int, int], list[Checkpoint]] = {}
     for checkpoint in checkpoints:
@@ -79,7 +79,7 @@ def whole_starts(
 
 
 def whole_here(start: StartSpec, checkpoints: Iterable[Checkpoint]) -> list[Checkpoint]:
-    """Return the files that together have the hash which the run names. Raises StartMissingError."""
+    """Return the files whose list has the hash in the run file. Raises StartMissingError."""
     here = list(checkpoints)
     for epoch in sorted({c.manifest.epoch for c in here}, reverse=True):
         group = {c.manifest.part: c for c in reversed(here) if c.manifest.epoch == epoch}
@@ -97,7 +97,7 @@ def whole_here(start: StartSpec, checkpoints: Iterable[Checkpoint]) -> list[Chec
 
 
 def listed(files: Mapping[str, str], checkpoints: Iterable[Checkpoint]) -> dict[str, Checkpoint]:
-    """Choose, of what is here, the files of a list that was checked."""
+    """Select the local checkpoints that are in a verified file list."""
     return {
         c.manifest.part: c for c in checkpoints if files.get(c.manifest.part) == c.manifest.sha256
     }

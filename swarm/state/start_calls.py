@@ -1,6 +1,6 @@
-"""What peers ask of each other about the checkpoint that their run begins from: the service `start`.
+"""Messages of the `start` service, which lists a peer's files of the run's starting checkpoint.
 
-The call says nothing. The files themselves are parts of the service `state`, under the name `start/<part>`.
+The request is empty. The files themselves are served by `state` as `start/<part>`.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
 START_SERVICE: Final = "start"
 FILES_MAX: Final = 3000
-"""More would not go into one answer: of a run with more experts no checkpoint can be fetched."""
+"""The most that fit in one response. Checkpoints with more experts cannot be fetched."""
 
 
 @dataclass(frozen=True, slots=True)
 class StartFile:
-    """One file of the checkpoint, as its manifest has it."""
+    """One file of the checkpoint, as described by its manifest."""
 
     part: PartName
     epoch: Natural
@@ -32,7 +32,7 @@ class StartFile:
 
 @dataclass(frozen=True, slots=True)
 class StartReply:
-    """Which files of the checkpoint are here."""
+    """The checkpoint's files that the peer has."""
 
     files: Annotated[tuple[StartFile, ...], Size(0, FILES_MAX)]
 

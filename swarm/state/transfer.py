@@ -1,4 +1,4 @@
-"""Moving a part's state between peers: the `state` service, and the fetch of a newcomer or an export."""
+"""State transfer between peers: the `state` service, and fetching for a joining peer or an export."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ __all__ = ["Fetch", "FetchError", "FetchedState", "Snapshots"]
 Result = TypeVar("Result")
 
 _OFFERED_MAX = 2
-"""Snapshots kept for newcomers: the one being fetched, and the next newcomer's. One more is for whoever asks."""
+"""Snapshots kept for joining peers: the current and the next. One more serves other requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class FetchedState:
     """Verified against its manifest; `root` must still be compared with what the members committed."""
 
     donor: PeerID
-    """Who sent the manifest."""
+    """The peer that sent the manifest."""
     version: int
     root: bytes
     tensors: Mapping[str, Tensor]
@@ -48,14 +48,14 @@ class FetchedState:
 
 
 class Snapshots:
-    """The immutable snapshots of parts that this node offers. Answers the `state` service.
+    """Serves immutable snapshots of this node's parts through the `state` service.
 
     Args:
-      find: returns a part by its name, while its state is complete and here.
-      kept: returns a snapshot, by part and version, that somebody else keeps account of.
-      asked_max: how many stay in memory of those that nobody was promised.
-      folder: where large snapshots are spooled.
-      state_lock: held by everything that changes the parts. With it, a snapshot does not wait for the compute thread.
+      find: Returns a part by name, while its state is complete and local.
+      kept: Returns an externally managed snapshot by part and version.
+      asked_max: Number of snapshots kept in memory that were not promised to any peer.
+      folder: Directory in which large snapshots are spooled.
+      state_lock: Held by all writers of the parts, so snapshots need not wait for the compute thread.
     """
 
     def __init__(
@@ -77,11 +77,11 @@ class Snapshots:
         self._codec = codec
         self._offered: deque[Snapshot] = deque(maxlen=_OFFERED_MAX)
         self._asked: deque[Snapshot] = deque(maxlen=asked_max)
-        """Apart from those offered, so that whoever reads the model cannot push a newcomer's away."""
+        """Separate from the offered ones, so that readers cannot evict a joining peer's snapshot."""
         self._lock = trio.Lock()
 
     async def take(self, name: str, *, offered: bool = False) -> Snapshot | None:
-        """Return a snapshot of a part as it is now; taken once per version. None while it is not here, or not complete."""
+        """Return a part's current snapshot, cached per version. None if it is absent or incomplete."""
         async with self._lock:  # local work only: concurrent askers get the same snapshot
             part = self._find_part(name)
             if part is None:
@@ -106,7 +106,7 @@ class Snapshots:
             return await trio.to_thread.run_sync(copy, abandon_on_cancel=True)
 
     def keep(self, snapshot: Snapshot, *, offered: bool) -> None:
-        """Answer for this snapshot until newer ones take its place."""
+        """Serve this snapshot until newer ones evict it."""
         kept = self._offered if offered else self._asked
         if not any(known is snapshot for known in kept):
             kept.append(snapshot)
@@ -171,13 +171,12 @@ class Fetch:
         folder: Path | None = None,
         wait_s: float = 0.0,
     ) -> None:
-        """
-        Args:
-          expected: names and shapes of the tensors of this part.
-          version: of the state wanted; None takes the donor's newest.
-          progress: told (bytes done, bytes in all).
-          folder: where a large state is spooled.
-          wait_s: how long a donor may be computing before it can take a snapshot.
+        """Args:
+        expected: Names and shapes of the part's tensors.
+        version: The version to fetch. None selects the donor's newest.
+        progress: Called with (bytes done, total bytes).
+        folder: Directory in which a large state is spooled.
+        wait_s: How long a donor may be computing before it can take a snapshot.
         """
         self._codec = codec
         self._expected = dict(expected)
@@ -191,10 +190,10 @@ class Fetch:
     async def run(
         self, donors: Sequence[PeerID], *, witnesses: Sequence[PeerID] = ()
     ) -> FetchedState:
-        """Fetch. Raises FetchError when no donor can give it.
+        """Fetch the state. Raises FetchError if no donor can provide it.
 
         Args:
-          witnesses: members that should hold the same. Most of them and the donor must; then all of these give their share.
+          witnesses: Members that vote on the state with the donor. Those that agree also serve chunks.
         """
         began_s = trio.current_time()
         donor, manifest = await self._chunks.manifest(donors)

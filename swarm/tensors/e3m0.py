@@ -1,12 +1,12 @@
-"""E3M0: numbers in four bits, a sign and three bits of exponent, with a scale per block. No mantissa: powers of two.
+"""E3M0: 4-bit floats with a sign, three exponent bits, no mantissa and a scale per block.
 
-A block of 128 numbers has one byte of scale, the exponent of its largest number; the eight codes are 0 and the seven powers
-of two up to that. Rounding is to the nearest of them, ties away from zero, so the error is at most a third of a number, or a
-128th of the block's largest. What is decoded is exact in float32: adding it up is where float32 is needed.
+A block of 128 values has a one-byte scale, the exponent of its largest value. The eight codes are 0
+and the seven powers of two up to the scale. Rounding is to nearest, ties away from zero, so the error
+is at most 1/3 of a value or 1/128 of the block's largest. Decoding is exact; sums need float32.
 
-On the wire: the scales, one byte per block, then two numbers per byte, the first in the low half.
+Wire format: the scales, one byte per block, then two values per byte, low nibble first.
 
-Source: outer gradients in Streaming DiLoCo (Douillard et al. 2025, arXiv:2501.18512, section 3.3), which leaves the scale open.
+From Streaming DiLoCo (Douillard et al. 2025, arXiv:2501.18512, section 3.3), which omits the scaling.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.swarm.hosting.errors import NonFiniteError
 
 BLOCK: Final = 128
-"""Numbers that share a scale: it costs a sixteenth of a bit for each."""
+"""Values per scale, which adds 1/16 bit to each."""
 VALUE_MAX: Final = 2.0**49
-"""Larger numbers are in nobody's honest vector, and so many of them as there are peers can be summed in float32."""
+"""No honest vector has larger values, and one such value per peer can be summed in float32."""
 _BIAS: Final = 127
 _MANTISSA_BITS: Final = 23
 _HALF: Final = 1 << (_MANTISSA_BITS - 1)
@@ -32,7 +32,7 @@ _CODES: Final = 7
 
 
 def byte_count(elements: int) -> int:
-    """Return how many bytes so many numbers take."""
+    """Return the encoded size of `elements` values."""
     return -(-elements // BLOCK) + -(-elements // 2)
 
 
@@ -45,7 +45,7 @@ def encode(vector: Tensor) -> Tensor:
     Returns:
       (byte_count(n),) uint8, on the CPU.
     Raises:
-      NonFiniteError: a number is not finite, or over VALUE_MAX.
+      NonFiniteError: A value is not finite or exceeds VALUE_MAX.
     """
     elements = vector.numel()
     blocks = -(-elements // BLOCK)

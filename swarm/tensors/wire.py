@@ -1,7 +1,7 @@
-"""torch tensors as wire bytes and back, sharing memory both ways.
+"""Zero-copy conversion between torch tensors and wire bytes.
 
-Ownership: whoever holds the buffer may write it. A sender must leave a tensor alone until its call is done; a receiver
-owns what it got.
+The holder of a buffer may write to it. A sender must not modify a tensor until its call completes,
+and a receiver owns what it receives.
 """
 
 from __future__ import annotations
