@@ -1,1 +1,1 @@
-"""The control socket: how the command line, and only its owner, speaks to a running daemon."""
+"""The control socket, through which the node's user sends CLI commands to a running daemon."""

@@ -1,4 +1,4 @@
-"""Ask a running daemon, from a command that should be over in a tenth of a second: blocking, no event loop."""
+"""The blocking control client. It has no event loop, so that a command finishes in about 0.1 s."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ shared library is read from disk, which takes many seconds on a slow or busy mac
 
 
 def open_control(paths: Paths) -> ControlClient:
-    """Connect to the daemon of this state folder, wherever its socket is. Raises what ControlClient does."""
+    """Find and connect to this state directory's daemon. Raises like ControlClient."""
     failure: NotRunningError | None = None
     users = _users_of(paths) if is_root() else None
     for path in dict.fromkeys(sockets_of(paths, os.environ)):
@@ -47,7 +47,7 @@ def open_control(paths: Paths) -> ControlClient:
 
 
 def _users_of(paths: Paths) -> set[int] | None:
-    """Return whose daemon root may talk to: a node's user must not send it to another socket.
+    """Return the users whose daemon root may talk to, so a node's user cannot redirect root.
 
     The two directories have different owners if systemd maps the IDs of the state directory.
     """
@@ -65,8 +65,8 @@ class ControlClient:
       users: the daemon must run as one of them. None accepts any.
 
     Raises:
-      NotRunningError: nobody listens there.
-      PermissionRefusedError: the socket belongs to somebody else.
+      NotRunningError: nothing listens on the socket.
+      PermissionRefusedError: the socket belongs to another user.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class ControlClient:
 
         Raises:
           ControlError: the daemon refused; carries its code, reason and hint.
-          NodeError: no answer within `timeout_s`, or something else than a daemon is there.
+          NodeError: no response within `timeout_s`, or the listener is not a daemon.
         """
         self.ask(method, **params)
         return self.answer(timeout_s)
@@ -142,7 +142,7 @@ class ControlClient:
         return self.answer(silence_s)
 
     def answer(self, timeout_s: float) -> Any:
-        """Return the result of what was asked. Raises what `call` does."""
+        """Return the result of the pending request. Raises like `call`."""
         deadline_s = time.monotonic() + timeout_s
         with self._explaining(timeout_s):
             head = self._receive(LENGTH.size, deadline_s)
@@ -156,7 +156,7 @@ class ControlClient:
 
     @contextmanager
     def _explaining(self, timeout_s: float) -> Iterator[None]:
-        """Turn what goes wrong on the socket into what a person can use."""
+        """Convert socket failures into actionable errors."""
         try:
             yield
         except TimeoutError as error:

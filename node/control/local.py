@@ -1,7 +1,7 @@
-"""Nodes on this machine as child processes, started through the command a volunteer uses.
+"""Runs local nodes as child processes through the ordinary CLI, for demos, benchmarks and tests.
 
-For the demo, the benchmarks and the tests: whoever starts several nodes here watches them the way systemd would
-(READY=1 on a notification socket), asks them over their control sockets, and ends them by pid.
+Nodes are monitored as systemd would (READY=1 on a notification socket), queried over their control
+sockets, and stopped by PID.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from murmura.node.host.limits import family
 from murmura.node.host.paths import Paths
 
 MURMURA: Final = (sys.executable, "-P", "-m", "murmura")
-"""`murmura`, in whatever way this interpreter was started. -P: the current folder is not searched for modules."""
+"""The `murmura` command for this interpreter. -P keeps the current directory off the import path."""
 LOOPBACK: Final = ("--listen", "/ip4/127.0.0.1/tcp/0")
 READY_S: Final = 150.0
-"""A loaded machine may take long; a daemon that ends instead is noticed at once."""
+"""Generous, for loaded machines. A daemon that exits instead is detected at once."""
 EXIT_S: Final = 150.0
 """A daemon outlasts its drain timeout for as long as it is writing its last checkpoint."""
 ASK_S: Final = 30.0
-"""Several nodes that import torch at once on a small machine may each be late by seconds; people are not so patient."""
+"""Longer than for interactive use: nodes that import torch at once can each stall for seconds."""
 _POLL_S: Final = 0.05
 
 
 class Process(Protocol):
-    """What is used of subprocess.Popen."""
+    """The subset of subprocess.Popen that is used here."""
 
     @property
     def pid(self) -> int: ...
@@ -51,10 +51,10 @@ class LocalNode:
     """One `murmura run`. As a context manager it is killed, with its children, when the block ends.
 
     Args:
-      state_dir: made when missing; log and standard output go there too.
-      flags: of `murmura run`; loopback is added unless `--listen` is among them.
-      environ: None passes ours on.
-      command: something that takes the arguments of `murmura`.
+      state_dir: created if missing; also receives the log and stdout.
+      flags: for `murmura run`. The node listens on loopback unless they include `--listen`.
+      environ: None inherits our environment.
+      command: a program that accepts the arguments of `murmura`.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class LocalNode:
         self.process: Process = self._spawn(arguments, environ)
 
     def _spawn(self, arguments: Sequence[str], environ: Mapping[str, str]) -> Process:
-        """Start the program with standard output in `out` and its log in `log`, to which it is added."""
+        """Start the program, writing stdout to `out` and appending its log to `log`."""
         with self.log.open("ab") as log, self.out.open("wb") as out:
             return subprocess.Popen(
                 [*self._command, *arguments],
@@ -90,7 +90,7 @@ class LocalNode:
             )
 
     def wait_ready(self, timeout_s: float = READY_S) -> float:
-        """Return the seconds from start to READY. Raises NodeError, with the log's end, when it does not come."""
+        """Return the seconds from start to READY. Raises NodeError with the log's tail on failure."""
         deadline_s = self.started_s + timeout_s
         while time.monotonic() < deadline_s:
             self._notify.settimeout(_POLL_S)
@@ -135,7 +135,7 @@ class LocalNode:
         return self.end(signal.SIGTERM, timeout_s)
 
     def kill(self) -> int:
-        """End it as a power cut would."""
+        """Kill the node, as a power cut would."""
         return self.end(signal.SIGKILL, 10.0)
 
     def end(self, number: signal.Signals, timeout_s: float = EXIT_S) -> int:
@@ -145,7 +145,7 @@ class LocalNode:
         return self.process.wait(timeout_s)
 
     def left_behind(self, timeout_s: float = 10.0) -> set[int]:
-        """Return processes of a node that has ended which are still there after so long; none, if all is well."""
+        """Return the processes of a stopped node that are still alive after a wait; normally none."""
         deadline_s = time.monotonic() + timeout_s
         while living := {pid for pid in self._pids if _is_alive(pid)}:
             if time.monotonic() > deadline_s:
@@ -193,7 +193,7 @@ def _notification_socket(path: Path) -> socket.socket:
 
 
 def _is_alive(pid: int) -> bool:
-    """A zombie, whose parent has not looked yet, is not."""
+    """A zombie does not count as alive."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except OSError:

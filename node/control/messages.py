@@ -1,10 +1,10 @@
-"""What travels over the control socket: a 4-byte little-endian length, then one msgpack map.
+"""The control socket's wire format: a 4-byte little-endian length, then one msgpack map.
 
     request   {"method": text, "params": {name: scalar}}
     response  {"ok": true, "result": plain data} or {"ok": false, "error": {"code", "reason", "hint"}}
 
-One connection carries any number of requests, one at a time. Standard library and msgpack only: the command line's
-client and the daemon's server both import this.
+A connection carries any number of requests, one at a time. Only the standard library and msgpack
+are imported, since both the CLI client and the daemon use this module.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ControlFailure:
-    """Why a command was not done."""
+    """Why a command failed."""
 
     code: Annotated[str, Size(1, 64)]
     """Stable, for scripts: unknown-method, bad-params, not-now, failed, ..."""
@@ -55,12 +55,12 @@ def pack_request(request: Request) -> bytes:
 
 
 def pack_result(result: Any) -> bytes:
-    """Return a response that says the command was done."""
+    """Return a success response."""
     return _pack({"ok": True, "result": result})
 
 
 def pack_failure(failure: ControlFailure) -> bytes:
-    """Return a response that says why it was not."""
+    """Return an error response."""
     return _pack({"ok": False, "error": encode(failure)})
 
 

@@ -1,8 +1,8 @@
-"""Serve the control socket from the daemon's event loop.
+"""Serves the control socket from the daemon's event loop.
 
-Only the node's user and root may speak: the socket is 0600 in a 0700 folder, and every connection's peer uid is checked as well
-(SO_PEERCRED), in case the folder was opened up later. Handlers answer from memory; one that waits has the request's
-deadline around it. What is sent is bounded, how long it may take to be sent is too.
+Only the node's user and root may connect: the socket is 0600 in a 0700 directory, and the peer UID
+is also checked (SO_PEERCRED) in case permissions change. Handlers respond from memory, or wait
+under the request's deadline. Transfers are bounded in both size and time.
 """
 
 from __future__ import annotations
@@ -43,27 +43,27 @@ Handler: TypeAlias = Callable[[Params], Awaitable[Any]]
 CONNECTIONS_MAX: Final = 32
 """A few terminals and a monitoring agent; more is a mistake in a script."""
 IDLE_S: Final = 60.0
-"""An open connection that asks nothing for a minute is closed; `status --watch` asks every second."""
+"""Idle connections are closed after this long. `status --watch` polls every second."""
 TRANSFER_S: Final = 30.0
 """To receive one request, or to send one answer. Includes the daemon's own pauses while it loads torch."""
 LOOK_EVERY_S: Final = 10.0
-"""Whether our socket is still there."""
+"""Interval between checks that our socket still exists."""
 HANDLER_S: Final = 3700.0
 """The longest command, `ended`, waits for a drain, which takes an hour at most."""
 _UNLIMITED: Final = ("export",)
 """Commands whose time grows with the model. Their transfers time out when they stall."""
 LAST_ANSWERS_S: Final = 1.0
-"""For what is still asked when the node has left."""
+"""Grace period for pending requests at shutdown."""
 
 
 def listen(path: Path) -> trio.SocketListener:
     """Bind the control socket, 0600, replacing one left by a daemon that was killed.
 
-    The caller holds the state folder's lock; a socket in a shared runtime folder that still answers is somebody's.
+    The caller holds the state directory's lock, but a shared runtime directory may have a live socket.
 
     Raises:
-      BusyError: another daemon answers there.
-      PermissionRefusedError: the folder does not let us.
+      BusyError: another daemon is listening there.
+      PermissionRefusedError: the directory is not accessible.
     """
     _refuse_living_socket(path)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -99,7 +99,7 @@ def _refuse_living_socket(path: Path) -> None:
 
 
 class ControlServer:
-    """Answers requests by a table of handlers, name -> async function of the parameters."""
+    """Dispatches requests by name to async handlers, which take the parameters."""
 
     def __init__(self, handlers: Mapping[str, Handler]) -> None:
         self._handlers = handlers
@@ -108,7 +108,7 @@ class ControlServer:
         self._answered = trio.Event()
 
     async def answer_last(self) -> None:
-        """Wait a moment until everything that was asked is answered."""
+        """Wait briefly for pending requests to finish."""
         with trio.move_on_after(LAST_ANSWERS_S):
             while self._unanswered:
                 await self._answered.wait()
@@ -119,7 +119,7 @@ class ControlServer:
             await trio.serve_listeners(self._converse, [listener], handler_nursery=nursery)
 
     async def serve_at(self, path: Path, listener: trio.SocketListener) -> None:
-        """Accept until cancelled, and listen anew when somebody has tidied the socket away, as cleaners of /tmp do."""
+        """Accept until cancelled, and rebind if e.g. a /tmp cleaner removes the socket."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.serve, listener)
             while True:
@@ -134,7 +134,7 @@ class ControlServer:
                     log.error("the control socket is gone: %s", error)
 
     async def _converse(self, stream: trio.SocketStream) -> None:
-        """Serve one connection. Nothing that happens on it may end the daemon."""
+        """Serve one connection. No failure on it may stop the daemon."""
         async with stream:
             if peer_uid(stream.socket) not in (0, os.geteuid()):
                 with suppress(trio.BrokenResourceError, trio.TooSlowError):

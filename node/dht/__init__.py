@@ -1,1 +1,1 @@
-"""The directory: hivemind's Kademlia in a process of its own, and the daemon's side of it."""
+"""The DHT: hivemind's Kademlia in a separate process, and the daemon's client for it."""

@@ -1,7 +1,7 @@
-"""The Directory port on hivemind's DHT: supervises the dht process, keeps what we announced alive, remembers what was read.
+"""The Directory port on hivemind's DHT: supervises the process, renews records and caches reads.
 
-Nothing here waits for the network at start: joining is a background state, and reads are answered from memory while
-the process restarts. Dialling peers is `node.assembly.joining`'s; this greets whom the host is connected to.
+Startup never waits for the network: joining runs in the background, and the cache serves reads
+during a restart. `node.assembly.joining` dials peers; this module greets the connected ones.
 """
 
 from __future__ import annotations
@@ -49,46 +49,46 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DirectoryTimes:
-    """Deadlines and periods, seconds."""
+    """Timeouts and intervals, in seconds."""
 
     start_s: float = 30.0
-    """For the process to come up; 0.4 s on an idle machine, but six nodes may start at once on a small one."""
+    """Process startup: 0.4 s on an idle machine, but six nodes may start at once on a small one."""
     store_s: float = 10.0
     """A search and one request to each of 5 peers, dead ones (3 s each) among them."""
     look_up_s: float = 6.0
-    """As long as two dead peers in a row take; what is remembered is returned then."""
+    """Allows for two dead peers in a row. On timeout, cached records are returned."""
     meet_s: float = 15.0
     check_every_s: float = 120.0
-    """Some connected peers are greeted so often, to notice and heal a DHT that has fallen apart."""
+    """Interval for greeting some connected peers, to detect and heal a partitioned DHT."""
     retry_max_s: float = 5.0
-    """While there is nobody in the DHT, or an announcement was not stored."""
+    """Maximum retry delay while the DHT is empty or an announcement is not stored."""
 
 
 GREETED_MAX: Final = 8
-"""Connected peers greeted at once, drawn at random, until all of them have answered."""
+"""Connected peers sampled and greeted at once, until all have responded."""
 GREETED_AGAIN_MAX: Final = 2
-"""From then on. One that is in the right DHT is enough to be found, and so to find the others, again."""
+"""The sample size after that. One peer in the right DHT is enough to rejoin it."""
 STORED_AT_ONCE: Final = 64
-"""Records in one question to the dht process: each key is a search, and one that takes too long costs only its batch."""
+"""Records per request to the DHT process. Each key is a search; a slow one fails only its batch."""
 VERIFIED_MAX: Final = 1024
-"""Signatures remembered as checked, so that a record read every few seconds costs its 0.14 ms once."""
+"""Verified signatures cached, so that a frequently read record costs its 0.14 ms only once."""
 RECORDS_PER_TURN: Final = 32
-"""Records opened before other tasks get a turn: 5 ms of new signatures."""
+"""Records verified before yielding to other tasks: 5 ms if all signatures are new."""
 
 
 class _Met(enum.Enum):
-    """How a round of greetings went."""
+    """The outcome of a round of greetings."""
 
     NOBODY = 0
-    """The DHT knows nobody besides us."""
+    """The DHT has no other peer."""
     SOME = 1
-    """We are in the DHT, and somebody connected did not answer."""
+    """We are in the DHT, but a connected peer did not respond."""
     ALL = 2
 
 
 @dataclass(slots=True)
 class _Announcement:
-    """What we want to be listed until it is withdrawn."""
+    """A record to keep published until it is withdrawn."""
 
     value: bytes
     lifetime_s: float
@@ -102,9 +102,9 @@ class DhtDirectory:
 
     Args:
       p2pd_socket: p2pd's control socket.
-      runtime_dir: a folder only we can enter.
-      peers: whom the host is connected to (`Host.peers`).
-      now_s: unix seconds, the clock that expiries are written in.
+      runtime_dir: a directory private to this user.
+      peers: returns the connected peers (`Host.peers`).
+      now_s: Unix seconds, the clock used for expiry times.
     """
 
     name = "directory"
@@ -141,7 +141,7 @@ class DhtDirectory:
     # -- the port ----------------------------------------------------------------------------------------------------
 
     async def announce(self, key: str, value: bytes, lifetime_s: float) -> bool:
-        """See the port. Announced again before it expires, until `withdraw`; false only says: not stored yet."""
+        """See the port. Renewed before expiry until `withdraw`; False only means not stored yet."""
         statement, raw = self._author.announce(
             key, value, now_s=self._now_s(), lifetime_s=lifetime_s
         )
@@ -158,7 +158,7 @@ class DhtDirectory:
             await self._store([record])
 
     def _unsay(self, key: str) -> SealedRecord | None:
-        """Stop announcing a key; return the record that says so, if anybody can still hold one that says otherwise."""
+        """Stop announcing a key. Return a tombstone if peers may still hold a live record."""
         self._announcements.pop(key, None)
         withdrawal = self._author.withdraw(key, now_s=self._now_s())
         if withdrawal is None:
@@ -197,7 +197,7 @@ class DhtDirectory:
     # -- the service -------------------------------------------------------------------------------------------------
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the process, the announcements and our place in the DHT until cancelled."""
+        """Maintain the process, our announcements and our DHT membership until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_announced)
@@ -219,14 +219,15 @@ class DhtDirectory:
         }
 
     def transport_restarted(self) -> None:
-        """p2pd has been started again: the dht process cannot reconnect, so replace it now, without a backoff."""
+        """Replace the DHT process without backoff, as it cannot reconnect to a restarted p2pd."""
         if self._link is not None:
             self._link.give_up()
         self._restart_now.set()
 
     def clock_set(self) -> None:
-        """The wall clock was set. What was announced by the old one is believed by nobody, and the dht process has noted by it
-        whom to leave alone until when: a new one begins, and everything is announced again."""
+        """Restart the DHT process and re-announce everything after a wall clock jump.
+        Peers reject the old records, and the process timed its peer backoffs by the old clock.
+        """
         self._health.forget_clocks()
         self.transport_restarted()
 
@@ -251,7 +252,7 @@ class DhtDirectory:
                     await self._restart_now.wait()
 
     async def _live_once(self) -> str:
-        """Run one dht process until it ends. Returns why it did."""
+        """Run one DHT process until it exits, and return the reason."""
         reason = "the dht process ended"
         try:
             async with dht_process(self._p2pd_socket, self._runtime_dir) as link:
@@ -274,7 +275,7 @@ class DhtDirectory:
     # -- announcements -----------------------------------------------------------------------------------------------
 
     def _announce_everything_again(self) -> None:
-        """A new dht process may be the only one left that knows us; everything is due at once."""
+        """Mark all announcements as due, since a new DHT process may be their only holder."""
         for announcement in self._announcements.values():
             announcement.renew_at_s = trio.current_time()
         self._announce_now.set()
@@ -288,7 +289,7 @@ class DhtDirectory:
                 await self._announce_now.wait()
 
     async def _announce_due(self) -> None:
-        """Announce again what is due, and in the same batch what is nearly so."""
+        """Renew the announcements that are due, batched with those that nearly are."""
         now_s = trio.current_time()
         due = {
             key: item
@@ -308,7 +309,7 @@ class DhtDirectory:
             self._schedule(item, stored=stored)
 
     def _schedule(self, item: _Announcement, *, stored: bool) -> None:
-        """Renew a stored record with a third of its life left, jittered; try again soon what was not stored."""
+        """Schedule renewal with a third of the TTL left, jittered, or an early retry if not stored."""
         item.failures = 0 if stored else item.failures + 1
         if stored:
             delay_s = item.lifetime_s * self._rng.uniform(0.55, 0.65)
@@ -318,7 +319,7 @@ class DhtDirectory:
         self._announce_now.set()
 
     async def _store(self, records: list[SealedRecord]) -> list[bool]:
-        """Store records; for each, whether another peer has it, or, when there is no other, whether we have."""
+        """Store records. Return for each whether a peer holds it or, if we are alone, we do."""
         stored: list[bool] = []
         for begin in range(0, len(records), STORED_AT_ONCE):
             stored += await self._store_batch(records[begin : begin + STORED_AT_ONCE])
@@ -363,7 +364,7 @@ class DhtDirectory:
                 await self._meet_now.wait()
 
     async def _meet(self, link: DhtLink, greeted_max: int) -> _Met:
-        """Greet some connected peers and take stock."""
+        """Greet some connected peers and update the DHT's health."""
         connected = [peer for peer in await self._peers() if peer != self._us]
         chosen = self._rng.sample(connected, min(greeted_max, len(connected)))
         try:
@@ -382,7 +383,7 @@ class DhtDirectory:
         return _Met.ALL if all(greeting.answered for greeting in met.greetings) else _Met.SOME
 
     async def _open_untrusted(self, digest: bytes, found: Found) -> list[Statement]:
-        """Check once more, as every reader does, what came out of a process that talks to strangers."""
+        """Verify records again, since they come from a process exposed to untrusted peers."""
         statements = []
         for index, record in enumerate(found.records):
             if index % RECORDS_PER_TURN == RECORDS_PER_TURN - 1:

@@ -1,4 +1,4 @@
-"""How the directory is doing, for `status`: kept as events come in, read without waiting."""
+"""DHT health for `status`, updated by events and readable without blocking."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ from murmura.protocols.ids import PeerID
 log = logging.getLogger(__name__)
 
 LATENCIES_MAX: Final = 512
-"""Lookups that the percentiles speak of: the last few minutes."""
+"""Lookups in the latency percentiles: the last few minutes."""
 SKEWS_MAX: Final = 32
-"""Peers whose clocks are compared; a median of so many does not move by more."""
+"""Peers whose clocks are compared; enough for a stable median."""
 
 
 class DirectoryState(enum.StrEnum):
-    """Where the directory is."""
+    """The state of the DHT client."""
 
     STARTING = "starting"
     JOINING = "joining"
-    """The process is up and nobody else in the DHT is known yet."""
+    """The process is up, but knows no other DHT peer yet."""
     JOINED = "joined"
     ISOLATED = "isolated"
-    """Others were known and none is left."""
+    """All previously known peers are gone."""
     RESTARTING = "restarting"
     """The process is down; reads come from memory."""
 
 
 @dataclass(slots=True)
 class DirectoryHealth:
-    """State with its reason, and counts since the node began."""
+    """The DHT's state and its reason, and counters since the node started."""
 
     state: DirectoryState = DirectoryState.STARTING
     reason: str = "the dht process is being started"
@@ -51,10 +51,10 @@ class DirectoryHealth:
     _refused: Counter[str] = field(default_factory=Counter)
     _statistics: Statistics | None = None
     _past_refused: Counter[str] = field(default_factory=Counter)
-    """By dht processes that have ended: a process counts from zero."""
+    """Totals of earlier DHT processes, since each process counts from zero."""
 
     def enter(self, state: DirectoryState, reason: str, now_s: float) -> None:
-        """Note a state. Logged when it, or its reason, is another one than before."""
+        """Set the state, and log it if the state or the reason has changed."""
         if state is DirectoryState.RESTARTING:
             self.dht_peers = 0
             self._past_refused += _refusals(self._statistics)
@@ -67,7 +67,7 @@ class DirectoryHealth:
         self.state, self.reason = state, reason
 
     def met(self, met: Met, counts: Statistics, now_s: float) -> None:
-        """Take what a round of greetings and the process's own counts say."""
+        """Record the results of a round of greetings and the process's counters."""
         self.dht_peers, self._statistics = counts.peers, counts
         self._greetings = {greeting.peer: _outcome(greeting) for greeting in met.greetings}
         for greeting in met.greetings:
@@ -86,7 +86,7 @@ class DirectoryHealth:
             self.enter(DirectoryState.JOINING, reason, now_s)
 
     def forget_clocks(self) -> None:
-        """Our clock was set: offsets to the old one say nothing."""
+        """Discard the measured offsets after a jump of our clock."""
         self._skews_s.clear()
 
     def looked_up(self, seconds: float) -> None:
@@ -95,12 +95,12 @@ class DirectoryHealth:
         self._latencies_s.append(seconds)
 
     def refused(self, reason: str) -> None:
-        """Count a record that this node, as a reader, does not believe."""
+        """Count a record that this node rejected on reading."""
         self._refused[reason] += 1
 
     @property
     def clock_skew_s(self) -> float | None:
-        """The median over peers of their clock minus ours; None before anybody answered."""
+        """The median of the peers' clocks minus ours; None before any peer has responded."""
         return statistics.median(self._skews_s.values()) if self._skews_s else None
 
     def status(self, now_s: float) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""One life of the dht process: start it, ask it things, see it end. trio."""
+"""The trio side of one DHT process: start it, send it requests, and detect its exit."""
 
 from __future__ import annotations
 
@@ -30,32 +30,32 @@ from murmura.protocols.schema import SchemaError, decode
 log = logging.getLogger(__name__)
 
 SEND_S: Final = 5.0
-"""The process reads all the time; one that has not taken a question for so long hangs."""
+"""The process reads continuously, so it is hung if a send takes this long."""
 LOG_LINE_BYTES_MAX: Final = 500
 
 AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
 class DhtProcessError(NodeError):
-    """The dht process is gone, or did not do what it was asked. It is started again by the directory."""
+    """The DHT process exited or failed a request. The DHT client restarts it."""
 
     retryable = True
 
 
 class DhtLink:
-    """Questions to one dht process, any number at a time."""
+    """Sends concurrent requests to one DHT process."""
 
     def __init__(self, stream: trio.SocketStream, pid: int) -> None:
         self._stream = stream
         self.pid = pid
         self.closed = trio.Event()
-        """Set when the process is gone or is to be given up."""
+        """Set when the process has exited or is abandoned."""
         self._numbers = itertools.count()
         self._sending = trio.Lock()
         self._waiting: dict[int, trio.MemorySendChannel[Any]] = {}
 
     async def ask(self, question: Question, shape: type[AnswerT], deadline_s: float) -> AnswerT:
-        """Return the answer, decoded as `shape`. Raises DhtProcessError, also when it takes too long."""
+        """Return the response, decoded as `shape`. Raises DhtProcessError, also on timeout."""
         number = next(self._numbers)
         send, receive = trio.open_memory_channel[Any](1)
         self._waiting[number] = send
@@ -73,7 +73,7 @@ class DhtLink:
         return _checked(answer, shape)
 
     async def read_answers(self) -> None:
-        """Hand answers to whoever waits for them until the process hangs up; then nobody waits any longer."""
+        """Dispatch responses until the process disconnects, then release all waiters."""
         try:
             while True:
                 length = body_length_untrusted(await self._receive_exactly(LENGTH.size))
@@ -94,7 +94,7 @@ class DhtLink:
             waiting.close()
 
     async def _send(self, data: bytes) -> None:
-        """Send whole or give up: a question cut off by a cancellation would garble all that follow."""
+        """Send a whole request or abandon the process: a truncated one would corrupt the stream."""
         async with self._sending:
             if self.closed.is_set():
                 raise trio.ClosedResourceError
@@ -117,7 +117,7 @@ class DhtLink:
 
 @asynccontextmanager
 async def dht_process(p2pd_socket: Path, runtime_dir: Path) -> AsyncIterator[DhtLink]:
-    """Run a dht process for as long as the context lasts. It holds nothing worth saving, so it ends by SIGKILL."""
+    """Run a DHT process during the block. It has no state to save, so it is stopped by SIGKILL."""
     ours, theirs = trio.socket.socketpair()
     with ours:
         with theirs:
@@ -140,9 +140,9 @@ async def dht_process(p2pd_socket: Path, runtime_dir: Path) -> AsyncIterator[Dht
 def _spawn(control_fd: int, p2pd_socket: Path, runtime_dir: Path) -> subprocess.Popen[bytes]:
     """Start the interpreter from this thread.
 
-    Not `trio.lowlevel.open_process`: that forks in a worker thread, and the kernel's "die with your parent" means
-    the thread, so the process would be killed when trio lets an idle worker go. `-P` keeps the current folder out
-    of the import path.
+    `trio.lowlevel.open_process` forks in a worker thread, and the parent-death signal follows the
+    thread, so the process would be killed when trio retires the idle worker. `-P` keeps the
+    current directory out of the import path.
     """
     arguments = ["--control-fd", str(control_fd), "--p2pd", str(p2pd_socket)]
     arguments += ["--runtime-dir", str(runtime_dir)]
@@ -158,7 +158,7 @@ def _spawn(control_fd: int, p2pd_socket: Path, runtime_dir: Path) -> subprocess.
 
 
 async def _relay_log(process: subprocess.Popen[bytes]) -> None:
-    """Write what the process says on stderr into our log: bounded, escaped, one line at a time."""
+    """Forward the process's stderr to our log line by line, bounded and escaped."""
     assert process.stderr is not None
     with process.stderr as pipe:
         async with trio.lowlevel.FdStream(os.dup(pipe.fileno())) as stream:

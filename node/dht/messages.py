@@ -1,10 +1,10 @@
-"""What the daemon and its dht process say to each other: a 4-byte little-endian length, then one msgpack map.
+"""The daemon's protocol with its DHT process: a 4-byte little-endian length, then a msgpack map.
 
-    question  {"id": n, "ask": name, "with": {...}}
-    answer    {"id": n, "answer": {...}} or {"id": n, "failed": one sentence}
+    request   {"id": n, "ask": name, "with": {...}}
+    response  {"id": n, "answer": {...}} or {"id": n, "failed": one sentence}
 
-Answers may come in any order. The dht process talks to strangers all day, so the daemon takes its answers as
-untrusted too: bounded, and decoded by schema.
+Responses may arrive in any order. The DHT process is exposed to untrusted peers, so the daemon
+treats its responses as untrusted too: they are bounded and decoded by schema.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from murmura.protocols.untrusted import decode_untrusted
 
 LENGTH: Final = struct.Struct("<I")
 RECORDS_MAX: Final = 1024
-"""In one answer: what a storing node keeps under one key at most."""
+"""Records per response, which is also the most that a node stores under one key."""
 MESSAGE_BYTES_MAX: Final = RECORDS_MAX * (RECORD_BYTES_MAX + 128)
 """An answer full of the largest records: 4.8 MB. Usual ones have a few kB."""
 PEERS_MAX: Final = 256
@@ -43,26 +43,26 @@ class Meet:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Greeting:
-    """What one peer answered."""
+    """One peer's response to a greeting."""
 
     peer: PeerID
     answered: bool
     sees_us: bool = False
-    """It could reach our directory in turn: both of us are in one DHT."""
+    """The peer could also reach our DHT node, so both are in the same DHT."""
     skew_s: Seconds = 0.0
     """Its clock minus ours, half a round trip taken off."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Met:
-    """Every peer that was asked, in order."""
+    """The result for each greeted peer, in order."""
 
     greetings: Annotated[tuple[Greeting, ...], Size(0, PEERS_MAX)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SealedRecord:
-    """A record and where it belongs."""
+    """A signed record and its key digest."""
 
     digest: Digest
     raw: RawRecord
@@ -82,7 +82,7 @@ class Stored:
     by_others: Annotated[tuple[Natural, ...], Size(0, RECORDS_MAX)]
     by_us: Annotated[tuple[bool, ...], Size(0, RECORDS_MAX)]
     alone: bool
-    """We know no other peer of the DHT, so there is nobody else to store anything."""
+    """No other DHT peer is known, so only this node can store records."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,14 +94,14 @@ class LookUp:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LookUpFirst:
-    """Begin to ask as `LookUp` does; answered with what the first of them that holds something has. The rest are asked too."""
+    """Like `LookUp`, but respond with the first non-empty result while the search continues."""
 
     digest: Digest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LookUpRest:
-    """What the search of the latest `LookUpFirst` under this key finds in the end; a new search if that one is over."""
+    """Get the final result of this key's latest `LookUpFirst`, or search again if it has ended."""
 
     digest: Digest
 
@@ -123,22 +123,22 @@ class Found:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AskStatistics:
-    """How is the directory doing."""
+    """Request the DHT's statistics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statistics:
-    """Counts since this dht process began."""
+    """Counters since this DHT process started."""
 
     peers: Natural
     """Peers in the routing table."""
     records: Natural
-    """Stored here for everybody."""
+    """Records stored here, for all owners."""
     record_bytes: Natural
     refused_stores: Annotated[dict[str, Natural], Size(0, 64)]
-    """By `protocols.records.Refusal`: what others asked us to store."""
+    """Rejected store requests, by `protocols.records.Refusal`."""
     refused_reads: Annotated[dict[str, Natural], Size(0, 64)]
-    """By the same: what others gave us when we looked up."""
+    """Rejected lookup results, by `protocols.records.Refusal`."""
 
 
 Question: TypeAlias = Meet | Store | LookUp | LookUpFirst | LookUpRest | AskStatistics
@@ -151,7 +151,7 @@ QUESTIONS: Final[dict[str, type[Question]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The dht process could not do what was asked."""
+    """The DHT process failed a request."""
 
     reason: str
 
@@ -185,7 +185,7 @@ def question_untrusted(body: bytes) -> tuple[int, Question]:
 
 
 def answer_untrusted(body: bytes) -> tuple[int, Any]:
-    """Return the number of the question and either plain data for `decode` or a Failed. Raises RemoteProtocolError."""
+    """Return the request ID and either data for `decode` or a Failed. Raises RemoteProtocolError."""
     match unpack_untrusted(body):
         case {"id": int(number), "answer": answer}:
             return number, answer

@@ -1,4 +1,4 @@
-"""What a reader has seen: every owner's newest statement under each key, until it expires."""
+"""The read cache: each owner's newest statement under each key, until it expires."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import Statement, is_of_now, live_records
 
 KEYS_MAX: Final = 1024
-"""A node looks up some tens of keys; beam search over a large expert grid looks up hundreds. Oldest use goes first."""
+"""LRU limit. A node looks up tens of keys; beam search over a large expert grid, hundreds."""
 OWNERS_MAX: Final = 1024
 """Per key; as many as a storing node keeps."""
 
 
 class RecordCache:
-    """A union over time: a lookup that met a storing node which had not heard of somebody does not hide him.
+    """Merges lookups over time, so that one incomplete replica does not hide an owner.
 
-    Who leaves says so, and that statement wins; who dies is dropped at expiry.
+    A departing owner's tombstone takes precedence. A crashed owner's record expires.
     """
 
     def __init__(self) -> None:
         self._keys: OrderedDict[str, dict[bytes, Statement]] = OrderedDict()
 
     def add(self, key: str, statements: Iterable[Statement], now_s: float) -> None:
-        """Take statements that were found, and checked, under the key."""
+        """Add verified statements found under the key."""
         owners = self._keys.setdefault(key, {})
         self._keys.move_to_end(key)
         # Also what was believed by a clock that was ahead: it would outdo whatever its owner says now.
@@ -42,5 +42,5 @@ class RecordCache:
             self._keys.popitem(last=False)
 
     def live(self, key: str, now_s: float) -> Sequence[DirectoryRecord]:
-        """Return what can be believed now, sorted by PeerID."""
+        """Return the currently valid entries, sorted by PeerID."""
         return live_records(self._keys.get(key, {}).values(), now_s)

@@ -1,1 +1,1 @@
-"""The machine under the node: its files, clock, limits and supervisor."""
+"""The node's host machine: files, clock, resource limits and service manager."""

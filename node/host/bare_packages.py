@@ -1,9 +1,9 @@
-"""Import a part of a package without the rest: for processes that use a small corner of a large library.
+"""Imports submodules of a large library without running its package initializers.
 
-Importing `a.b.c` runs `a/__init__.py` and `a/b/__init__.py`, and those of large libraries load everything there is. A
-bare package is an empty module with the real folder as its path: its submodules are found and run as they are, only
-its own `__init__` is left out. Nothing is faked: a submodule that needs a name from that `__init__` fails at import,
-at once and by name.
+Importing `a.b.c` runs `a/__init__.py` and `a/b/__init__.py`, which in large libraries load
+everything. A bare package is an empty module whose path is the real directory, so its submodules
+load unchanged and only its `__init__` is skipped. Nothing is stubbed: a submodule that needs a name
+from that `__init__` fails at import with an error that names it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""This machine's wall clock: how far it is from the peers', and whether somebody has set it.
+"""The local wall clock: its skew relative to peers, and detection of jumps.
 
-Records say by the wall clock when they were signed and when they expire, and peers refuse those of more than 3 s in the
-future. Durations never go by it.
+Records carry wall clock signing and expiry times, and peers reject records dated more than 3 s in
+the future. Durations never use the wall clock.
 """
 
 from __future__ import annotations
@@ -16,31 +16,30 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.records import SKEW_S_MAX
 
 SKEW_MAX_S: Final = SKEW_S_MAX
-"""From here on peers refuse our records, or we refuse theirs. Less does no harm, and is nobody's trouble."""
+"""The skew at which peers reject our records, or we reject theirs. Less is harmless."""
 PEERS_MAX: Final = 32
-"""A median of so many does not move by more answers."""
+"""Enough samples for a stable median."""
 SET_S: Final = SKEW_MAX_S / 2
-"""A wall clock that has moved this far against the steady one was set. More than a leap second, less than does harm."""
+"""Drift from the monotonic clock that counts as a jump: above a leap second, below harmful skew."""
 
 
 def unix_s() -> float:
-    """The wall clock: for what is shown to people and sent to peers, never for durations."""
+    """Return the wall clock time, for display and for peers. Never use it for durations."""
     return time.time()  # noqa: TID251 - the one place
 
 
 def slept_s() -> float:
-    """How long this machine has slept since it was switched on; only differences mean anything."""
+    """Return the time spent suspended since boot. Only differences are meaningful."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 class WallClock:
-    """The wall clock beside the steady one, which nobody sets."""
+    """Detects wall clock jumps by comparison with the monotonic clock."""
 
     def __init__(self, unix_s: Callable[[], float], steady_s: Callable[[], float]) -> None:
-        """
-        Args:
-          unix_s: the wall clock.
-          steady_s: the event loop's. It stands still while the machine sleeps; afterwards the wall clock counts as set.
+        """Args:
+        unix_s: the wall clock.
+        steady_s: the event loop's clock. It stops during suspend, so waking counts as a jump.
         """
         self.unix_s = unix_s
         self._steady_s = steady_s
@@ -52,11 +51,11 @@ class WallClock:
 
     @property
     def set_by_s(self) -> float:
-        """By how much the wall clock was set since this object was made; thousandths when it was not."""
+        """The total wall clock jump since construction; milliseconds if there was none."""
         return self._ahead_s - self._first_s
 
     def look(self) -> float | None:
-        """Return by how much the wall clock was set since this was last told; None when that is less than SET_S."""
+        """Return the wall clock jump since the last one reported, or None if below SET_S."""
         ahead_s = self._ahead_s
         change_s = ahead_s - self._told_s
         if abs(change_s) < SET_S:
@@ -67,7 +66,7 @@ class WallClock:
 
 @dataclass(frozen=True, slots=True)
 class _Offset:
-    """Their clock less ours is between these two: the answer was written at some moment of the round trip."""
+    """Bounds on the peer's clock minus ours, as it was read at some point of the round trip."""
 
     low_s: float
     high_s: float
@@ -75,33 +74,33 @@ class _Offset:
 
 @dataclass(slots=True)
 class ClockSkew:
-    """The median over peers of (their clock - ours), so that one wrong or lying peer does not decide it."""
+    """The median of (peer's clock - ours), which is robust to one wrong or Byzantine peer."""
 
     _offsets: dict[PeerID, _Offset] = field(default_factory=dict)
 
     def observe(
         self, peer: PeerID, *, sent_unix_s: float, answered_unix_s: float, their_unix_s: float
     ) -> None:
-        """Take one peer's clock, read between our two readings."""
+        """Record a peer's clock, read between our two readings."""
         self._offsets.pop(peer, None)
         self._offsets[peer] = _Offset(their_unix_s - answered_unix_s, their_unix_s - sent_unix_s)
         if len(self._offsets) > PEERS_MAX:
             del self._offsets[next(iter(self._offsets))]
 
     def forget(self) -> None:
-        """Our clock was set: what was measured by the old one says nothing of this one."""
+        """Discard all measurements, after a jump of our clock."""
         self._offsets.clear()
 
     @property
     def seconds(self) -> float | None:
-        """Positive when our clock is behind; None before any peer has answered. Half the round trip is the error made."""
+        """Positive if our clock is behind; None without samples. Accurate to half a round trip."""
         if not self._offsets:
             return None
         return statistics.median((item.low_s + item.high_s) / 2 for item in self._offsets.values())
 
     @property
     def problem(self) -> str | None:
-        """What to tell the person, or None. Only what no round trip can explain is said to be our clock's fault."""
+        """Return a warning, or None. Only skew that latency cannot explain is blamed on our clock."""
         seconds = self.seconds
         if seconds is None:
             return None

@@ -1,6 +1,6 @@
-"""Values as people write them, turned into what a setting wants where they can mean only one thing: 200.0 for 200, INFO for info.
+"""Coerces unambiguous user-written values to a setting's type: 200.0 to 200, INFO to info.
 
-The schema says what it wants and stays strict, since it reads what the network sends, too. Here its complaints are answered.
+The schema stays strict because it also validates network input. This module reacts to its errors.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from murmura.protocols.schema import SchemaError
 
 T = TypeVar("T")
 _ANSWERS_MAX: Final = 100
-"""Values in one file that are written in another way than they are kept."""
+"""The most values coerced in one file."""
 
 
 def coerced(data: dict[str, Any], check: Callable[[dict[str, Any]], T]) -> T:
-    """Return what `check` makes of plain data, with values replaced that can only mean one thing. Raises SchemaError."""
+    """Return `check(data)`, coercing unambiguous values as needed. Raises SchemaError."""
     for _ in range(_ANSWERS_MAX):
         try:
             return check(data)
@@ -33,7 +33,7 @@ def coerced(data: dict[str, Any], check: Callable[[dict[str, Any]], T]) -> T:
 
 
 def value_at(data: Any, path: str) -> Any:
-    """Return what stands at a path like `model.layers` or `listen[0]`; None when nothing does."""
+    """Return the value at a path such as `model.layers` or `listen[0]`, or None."""
     for step in _steps(path):
         try:
             data = data[step]
@@ -43,7 +43,7 @@ def value_at(data: Any, path: str) -> Any:
 
 
 def corrected(path: str, value: Any, problem: str) -> str:
-    """Return the line to write where a value has the wrong quotes, or none; empty when it cannot be told."""
+    """Return the corrected line for a value with wrong or missing quotes; empty if unknown."""
     key = path.rpartition(".")[2]
     if not re.fullmatch(r"\w+", key):
         return ""

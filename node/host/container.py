@@ -1,7 +1,7 @@
-"""What a container, or a unit of systemd, leaves us of its machine: control groups, version 2 and 1.
+"""Resource limits of a container or systemd unit, from cgroups v2 and v1.
 
-A process that takes more memory than its group has is killed; one that takes more processor time only waits. The limits
-of all groups above ours hold, too.
+A process that exceeds its memory limit is killed; one that exceeds its CPU limit is throttled.
+The limits of all ancestor groups also apply.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 _GROUPS: Final = Path("/sys/fs/cgroup")
 _OURS: Final = Path("/proc/self/cgroup")
 _UNLIMITED_BYTES: Final = 1 << 60
-"""Version 1 says a number near 2^63 for no limit."""
+"""cgroups v1 reports a value near 2^63 for no limit."""
 
 
 def cores_available(groups: Path = _GROUPS, ours: Path = _OURS) -> int:
@@ -43,7 +43,7 @@ def memory_limit_bytes(groups: Path = _GROUPS, ours: Path = _OURS) -> int | None
 
 
 def _folders(groups: Path, ours: Path, controller: str) -> Iterator[Path]:
-    """Yield the folders whose limits hold for us: our group's and those of all above, in either version."""
+    """Yield the directories of our cgroup and its ancestors, in either version."""
     for line in (_read(ours) or "").splitlines():
         _, controllers, path = [*line.split(":", 2), "", ""][:3]
         if controllers and controller not in controllers.split(","):

@@ -1,4 +1,4 @@
-"""Write small files so that a reader, or a crash, sees the old content or the new, never half of it."""
+"""Atomic writes of small files: a reader, even after a crash, sees the old content or the new."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from murmura.swarm.state.files import publish
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
-    """Replace `path` by `data`, durably. Raises NodeError, and then leaves the old content."""
+    """Durably replace `path` with `data`. Raises NodeError, leaving the old content intact."""
     try:
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
         try:
@@ -28,9 +28,9 @@ def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
 
 
 def leave_deleted_folder(refuge: Path) -> None:
-    """Go to `refuge` when the working folder has been deleted.
+    """Change to `refuge` if the working directory has been deleted.
 
-    A program that was started in a login's temporary folder may outlive that. MKL, which torch loads late, then ends the process.
+    A node may outlive a login's temporary directory. MKL, which torch loads late, would then abort.
     """
     try:
         os.getcwd()
@@ -40,9 +40,9 @@ def leave_deleted_folder(refuge: Path) -> None:
 
 @contextmanager
 def kept_from_cleaners(*folders: Path) -> Iterator[None]:
-    """Hold a shared lock on folders: systemd-tmpfiles leaves alone what is in such a folder, however old it is.
+    """Hold a shared lock on directories, so that systemd-tmpfiles skips their contents.
 
-    Of use in /tmp and /var/tmp only. A file system without locks costs the protection, nothing else.
+    Only relevant in /tmp and /var/tmp. A file system without locks just loses this protection.
     """
     with ExitStack() as stack:
         for folder in folders:
@@ -55,7 +55,7 @@ def kept_from_cleaners(*folders: Path) -> Iterator[None]:
 
 @contextmanager
 def exclusive(path: Path) -> Iterator[None]:
-    """Hold the lock file `path`; the kernel lets go of it however the process ends. Raises BusyError."""
+    """Hold the lock file `path`, which the kernel releases on any exit. Raises BusyError."""
     try:
         file = path.open("a+")
     except OSError as error:

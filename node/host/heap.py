@@ -15,7 +15,7 @@ import trio
 
 _CHECK_S: Final = 0.05
 _GROWTH_BYTES: Final = 64 << 20
-"""Between two trims, in case the memory above the target is in use."""
+"""Growth required between two trims, in case the memory above the target is in use."""
 
 
 async def trim_above(target_bytes: int) -> None:

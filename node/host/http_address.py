@@ -1,4 +1,4 @@
-"""Where the node listens for HTTP, as a person writes it. Imported with the settings, so light."""
+"""Parses the node's HTTP listen address. Imported with the settings, so it must stay lightweight."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ class HttpAddress:
 
 
 def parse_address(text: str) -> HttpAddress:
-    """Read `4002`, which is of loopback, `192.0.2.1:4002`, or `[::1]:4002`. Raises ValueError with a sentence.
+    """Parse `4002` (loopback), `192.0.2.1:4002` or `[::1]:4002`. Raises a readable ValueError.
 
-    Names are not taken: what they lead to can change, and with it who can connect.
+    Host names are rejected: what they resolve to can change, and with it who can connect.
     """
     host, _, port = text.rpartition(":")
     host = host or "127.0.0.1"

@@ -1,7 +1,7 @@
-"""Who this node is: one Ed25519 key in a file that only its owner may read.
+"""The node's identity: an Ed25519 key in a file that only its owner may read.
 
-The file is a libp2p PrivateKey protobuf holding the 64-byte form seed || public key, the one go-libp2p accepts, so
-p2pd reads it as it is. Losing the file is losing the PeerID, and with it what peers think of this node.
+The file is a libp2p PrivateKey protobuf with the 64-byte form seed || public key, which go-libp2p
+accepts, so p2pd reads it directly. Losing the file loses the PeerID and its reputation.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class Identity:
 
     @classmethod
     def create(cls, path: Path) -> Identity:
-        """Make a new key and write it to `path`, which must not exist.
+        """Generate a key and write it to `path`, which must not exist.
 
         Raises:
-          PermissionRefusedError: the folder cannot be written.
-          FileExistsError: there is an identity already.
+          PermissionRefusedError: the directory is not writable.
+          FileExistsError: an identity already exists.
         """
         identity = cls(secrets.token_bytes(32))
         identity.save(path)
@@ -47,7 +47,7 @@ class Identity:
         """Read the key from `path`.
 
         Raises:
-          PermissionRefusedError: it cannot be read, or somebody else could have read it.
+          PermissionRefusedError: the file is unreadable, or readable by other users.
           ConfigError: it is not an identity file.
         """
         try:
@@ -68,7 +68,7 @@ class Identity:
 
     @classmethod
     def load_or_create(cls, path: Path) -> Identity:
-        """Load the identity, or make one when the file does not exist yet. Raises like both."""
+        """Load the identity, or create it if missing. Raises like `load` and `create`."""
         if not path.exists():
             try:
                 return cls.create(path)
@@ -96,7 +96,7 @@ class Identity:
         return identity
 
     def save(self, path: Path) -> None:
-        """Write under another name, then link into place: the file is whole or absent, and never overwritten."""
+        """Write a temporary file and link it into place, which is atomic and never overwrites."""
         draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}")
         raw = _FILE_PREFIX + self._key.private_bytes_raw() + self._peer_id.ed25519_public_key()
         try:
@@ -116,7 +116,7 @@ class Identity:
 
 
 def verify_signature(peer: PeerID, message: bytes, signature: bytes) -> bool:
-    """Check an Ed25519 signature by `peer`. Never raises: what cannot be checked is not valid. 140 microseconds."""
+    """Verify an Ed25519 signature by `peer` in 140 us. Malformed input is invalid, never an error."""
     try:
         Ed25519PublicKey.from_public_bytes(peer.ed25519_public_key()).verify(signature, message)
     except (InvalidSignature, ValueError):

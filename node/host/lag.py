@@ -1,4 +1,4 @@
-"""How late the event loop is: the figure that tells whether something computes or blocks in it."""
+"""Measures event loop lag, which reveals computation or blocking calls on the loop."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import Final
 import trio
 
 BUSY_PERIOD_S: Final = 0.1
-"""Ten looks a second while the process works: every stall longer than this is seen."""
+"""Sampling period while the process is busy. Every longer stall is detected."""
 IDLE_PERIOD_S: Final = 2.0
-"""While it does not, looking would be most of what it does: waking up costs up to 0.4 ms."""
+"""Sampling period while idle, when sampling would dominate: a wake-up costs up to 0.4 ms."""
 IDLE_SHARE: Final = 0.05
-"""Of one core, all threads together; a node that trains uses twenty times as much."""
+"""Share of one core, over all threads. A training node uses twenty times as much."""
 SAMPLES_MAX: Final = 600
 """The last minute of a busy node."""
 
@@ -30,7 +30,7 @@ class Lag:
 
 
 class LagMeter:
-    """Sleeps and looks how late it woke. A lag is never below 0."""
+    """Sleeps and measures how late it wakes. Lag is never negative."""
 
     def __init__(self) -> None:
         self._late_s: deque[float] = deque(maxlen=SAMPLES_MAX)

@@ -1,6 +1,6 @@
-"""What a node may take of its machine, and what it takes: descriptors, niceness, memory, threads.
+"""A node's resource limits and usage: file descriptors, niceness, memory and threads.
 
-Linux only, like the node: numbers come from /proc, which costs microseconds and no dependency.
+Linux only, like the node. Values come from /proc, which takes microseconds and no dependency.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What the daemon and all its children take together."""
+    """The total resource usage of the daemon and its children."""
 
     processes: int
     memory_bytes: int
-    """Resident, shared pages counted once per process: the number that a person sees in `top`."""
+    """Resident memory, with shared pages counted once per process, as in `top`."""
     cpu_seconds: float
     """User and system time since each process started."""
 
@@ -62,9 +62,9 @@ def be_nice(nice: int) -> None:
 
 
 def cap_library_threads(threads: int, environ: MutableMapping[str, str] | None = None) -> None:
-    """Tell numeric libraries, before anybody imports them, how many threads they may start.
+    """Limit the thread count of numeric libraries before they are imported.
 
-    Only where the person has not said otherwise. Children inherit it: the dht process loads torch for no arithmetic.
+    User settings take precedence. Children inherit the limit: the DHT process does no arithmetic.
     """
     environ = os.environ if environ is None else environ
     for name in _THREAD_VARIABLES:
@@ -72,12 +72,12 @@ def cap_library_threads(threads: int, environ: MutableMapping[str, str] | None =
 
 
 def usage() -> Usage:
-    """Add up what we and our descendants take."""
+    """Return the total usage of this process and its descendants."""
     return usage_of(os.getpid())
 
 
 def usage_of(root: int) -> Usage:
-    """Add up what a process and its descendants take. One that ends meanwhile is left out."""
+    """Return the total usage of a process and its descendants, skipping any that exit meanwhile."""
     processes, pages, ticks = 0, 0, 0
     for pid in family(root):
         try:
@@ -93,10 +93,7 @@ def usage_of(root: int) -> Usage:
 
 
 def cores_busy(stat: Path = Path("/proc/stat")) -> float:
-    """Return the processor seconds that this machine has spent on anything since it was started, over all cores.
-
-    Time that the hypervisor gave to other machines is nothing that a program here has done.
-    """
+    """Return this machine's busy CPU seconds since boot over all cores, excluding steal time."""
     fields = stat.read_text().split("\n", 1)[0].split()[1:]
     ticks = [int(field) for field in fields[:8]]  # user nice system idle iowait irq softirq steal
     idle, waiting, stolen = ticks[3], ticks[4], ticks[7]
@@ -104,7 +101,7 @@ def cores_busy(stat: Path = Path("/proc/stat")) -> float:
 
 
 def on_battery(supplies: Path = Path("/sys/class/power_supply")) -> bool:
-    """Tell whether a battery feeds this machine. That of a mouse does not, and a desktop has none."""
+    """Return whether the machine runs on battery. Batteries of peripherals do not count."""
     return any(
         _fact(supply, "type") == "Battery"
         and _fact(supply, "scope") != "Device"
@@ -137,17 +134,17 @@ def family(pid: int) -> Iterator[int]:
 
 
 class MemoryLimit:
-    """Says whether there is memory for more work. With some hysteresis, so that it does not flap at the edge."""
+    """Decides whether there is memory for more work, with hysteresis to avoid flapping."""
 
     RESUME_SHARE: Final = 0.9
-    """Work is taken again below this share of the limit."""
+    """Work is accepted again below this share of the limit."""
 
     def __init__(self, limit_bytes: int | None) -> None:
         self._limit_bytes = limit_bytes
         self._over = False
 
     def observe(self, memory_bytes: int) -> None:
-        """Take a measurement; log when the answer changes."""
+        """Record a measurement, and log if the decision changes."""
         if self._limit_bytes is None:
             return
         share = memory_bytes / self._limit_bytes
@@ -164,14 +161,14 @@ class MemoryLimit:
 
     @property
     def reason(self) -> str | None:
-        """Why no work should be taken, or None."""
+        """Why new work should be rejected, or None."""
         if not self._over or self._limit_bytes is None:
             return None
         return f"over the memory limit of {self._limit_bytes >> 20} MB"
 
 
 def processor() -> dict[str, Any]:
-    """Name the processor, the cores we may use, and the day: figures mean nothing without them."""
+    """Return the CPU model, the usable cores and the date, as context for measurements."""
     model = platform.machine()
     try:
         for line in Path("/proc/cpuinfo").read_text("utf-8", "replace").splitlines():

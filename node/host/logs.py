@@ -31,10 +31,10 @@ from murmura.protocols.shown import shown
 Fact: TypeAlias = str | int | float
 
 REPEATS_MAX: Final = 1
-"""Lines with one phrase that are written within a window; more of them say little that is new."""
+"""Lines written per phrase and window. Further repeats add little information."""
 REPEAT_WINDOW_S: Final = 60.0
 PHRASES_MAX: Final = 1024
-"""Phrases remembered for counting; phrases are ours (templates, not text), so this is never reached in practice."""
+"""Phrases tracked for counting. They are our own templates, so this is not reached in practice."""
 FILE_BYTES_MAX: Final = 5_000_000
 """A log file is rotated at this size, and one earlier file is kept."""
 DISPLAY: Final = {"display": True}
@@ -54,7 +54,7 @@ _PRIORITY: Final = {
 
 @contextmanager
 def about(**facts: Fact) -> Iterator[None]:
-    """Add facts (step, microbatch, round, peer) to every line logged inside, in this task and those it starts."""
+    """Add fields (step, microbatch, round, peer) to the logs of this task and its children."""
     token = _about.set({**(_about.get() or {}), **facts})
     try:
         yield
@@ -116,10 +116,10 @@ def _remember_facts(record: logging.LogRecord) -> bool:
 
 
 class RepeatFilter(logging.Filter):
-    """Drops a phrase that has been logged `repeats_max` times in a window, and says how many were dropped after it.
+    """Drops a phrase logged `repeats_max` times in a window, and later reports the dropped count.
 
-    A phrase is logger, level and template. Errors are never dropped: a person must act on each. Nor is what is below
-    info: who asks for it wants all of it.
+    A phrase is a logger, level and template. Errors are never dropped, since each needs action.
+    Nor are records below INFO, since a user who enables them wants all of them.
     """
 
     def __init__(
@@ -128,10 +128,7 @@ class RepeatFilter(logging.Filter):
         window_s: float = REPEAT_WINDOW_S,
         clock_s: Callable[[logging.LogRecord], float] = lambda record: record.created,
     ) -> None:
-        """
-        Args:
-          clock_s: tells when a record was made; tests live in virtual time.
-        """
+        """`clock_s` returns a record's creation time; tests use virtual time."""
         super().__init__()
         self._clock_s = clock_s
         self._repeats_max = repeats_max
@@ -179,7 +176,7 @@ class TerminalFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object per line; facts are keys of their own."""
+    """One JSON object per line, with a key for each context field."""
 
     def format(self, record: logging.LogRecord) -> str:
         data: dict[str, Any] = {
@@ -226,7 +223,7 @@ def _facts(record: logging.LogRecord) -> Mapping[str, Fact]:
 
 
 def flush_all() -> None:
-    """Write out what is buffered, before this program ends or is replaced. The terminal may be closed; that ends nothing."""
+    """Flush buffered output before exit or exec. A closed terminal is not an error."""
     for flush in (logging.shutdown, sys.stdout.flush):
         with suppress(OSError):
             flush()

@@ -37,7 +37,7 @@ class NodeUser:
 
     @contextmanager
     def acting(self) -> Iterator[None]:
-        """Be this user, with the state directory and the installation in reach. Raises NodeError.
+        """Act as this user, with access to the state directory and installation. Raises NodeError.
 
         systemd keeps a dynamic user's state in /var/lib/private, which only root may enter.
         """

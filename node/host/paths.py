@@ -1,16 +1,16 @@
-"""Where a node keeps things, by the XDG rules, systemd's folders first when it runs as a unit.
+"""A node's file locations: systemd's directories when it runs as a unit, otherwise XDG's.
 
 state_dir/identity.key       Ed25519 identity, 0600
 state_dir/lock               held by the running daemon
-state_dir/ports.msgpack      ports that were drawn, for listening on them again
-state_dir/last-run.msgpack   the run that this node was last in, and how it was told so
-state_dir/socket             where the running daemon's control socket is, for commands that were told another place, or none
-state_dir/runs/<run id>/     run.msgpack (canonical bytes), key (private runs), peers.msgpack (peers that answered lately),
-                             what the training services keep
+state_dir/ports.msgpack      automatically chosen ports, reused on the next start
+state_dir/last-run.msgpack   the node's last run, and how it was specified
+state_dir/socket             the control socket's location, for commands given another one or none
+state_dir/runs/<run id>/     run.msgpack (canonical bytes), key (private runs), peers.msgpack
+                             (recently responsive peers), and the training services' state
 runtime_dir/control.sock     the control socket, 0600
 
-The runtime folder is in the state folder, unless systemd or a person gives another one. $XDG_RUNTIME_DIR is taken away at the
-end of the login that made it, and a daemon started with nohup, or in tmux, goes on after that.
+The runtime directory is inside the state directory unless systemd or the user sets it, because
+$XDG_RUNTIME_DIR is removed at logout, and a daemon under nohup or tmux outlives that.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from murmura.protocols.ids import RunID
 
 APPLICATION: Final = "murmura"
 SOCKET_PATH_BYTES_MAX: Final = 107
-"""sun_path has 108 bytes on Linux, one of them the closing zero."""
+"""sun_path has 108 bytes on Linux, including the terminating NUL."""
 SOCKET_NAME_BYTES_MAX: Final = 31
-"""The longest name of a socket in the runtime folder, with its slash: `/dht-p2pclient-<11 characters>.sock`."""
+"""The longest socket name in the runtime directory: `/dht-p2pclient-<11 characters>.sock`."""
 KEPT_RUN: Final = "run.msgpack"
 _SYSTEM_CONFIG: Final = Path("/etc") / APPLICATION / "config.toml"
 
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """The folders of one node. Making them is `prepare`; naming them costs nothing."""
+    """The directories of one node. Only `prepare` creates them."""
 
     state_dir: Path
     runtime_dir: Path
@@ -75,11 +75,11 @@ class Paths:
         return self.state_dir / "runs" / str(run)
 
     def kept_run(self, run: RunID) -> Path:
-        """The run itself, as it was read or fetched; it may be named wherever a run file may."""
+        """The stored copy of the run, which is accepted wherever a run file is."""
         return self.run_dir(run) / KEPT_RUN
 
     def prepare(self) -> None:
-        """Create both folders, 0700. Raises ConfigError or PermissionRefusedError with what to do."""
+        """Create both directories, 0700. Raises ConfigError or PermissionRefusedError with a hint."""
         if len(os.fsencode(self.socket)) > SOCKET_PATH_BYTES_MAX:
             raise ConfigError(
                 f"the control socket's path {self.socket} is longer than {SOCKET_PATH_BYTES_MAX} bytes",
@@ -121,10 +121,10 @@ def default_state_dir(environ: Mapping[str, str]) -> Path:
 def default_runtime_dir(
     environ: Mapping[str, str], state_dir: Path, *, state_dir_chosen: bool
 ) -> Path:
-    """`$RUNTIME_DIRECTORY`, else a folder in the state folder.
+    """`$RUNTIME_DIRECTORY`, else a subdirectory of the state directory.
 
-    So two nodes of one user never meet on one socket. Only a home with a path too long for sockets makes a node that was told
-    nothing go to `$XDG_RUNTIME_DIR`, which ends with the login.
+    Two nodes of one user thus never share a socket. `$XDG_RUNTIME_DIR`, which is removed at logout,
+    is used only if the default state directory's path is too long for a socket.
     """
     if unit := environ.get("RUNTIME_DIRECTORY"):
         return Path(unit.split(":")[0])
@@ -136,10 +136,10 @@ def default_runtime_dir(
 
 
 def sockets_of(paths: Paths, environ: Mapping[str, str]) -> Iterator[Path]:
-    """Yield where the control socket of this state folder's node may be, the likeliest first.
+    """Yield the possible control socket paths for this state directory, most likely first.
 
-    It is elsewhere when the daemon had another environment than the command that looks for it, and when it is of a version
-    that went to `$XDG_RUNTIME_DIR`.
+    The path differs if the daemon's environment differs from the command's, or if the daemon is
+    from a release that used `$XDG_RUNTIME_DIR`.
     """
     yield paths.socket
     with suppress(OSError):
@@ -156,7 +156,7 @@ def _session_dir(environ: Mapping[str, str]) -> Path:
 
 
 def default_config_file(environ: Mapping[str, str]) -> Path:
-    """The volunteer's own file, or the machine's when there is no own one, as for who has no home."""
+    """The user's settings file, or the system-wide one if the user has none or has no home."""
     if not (_names_folder(environ, "XDG_CONFIG_HOME") or _names_folder(environ, "HOME")):
         return _SYSTEM_CONFIG
     own = _xdg(environ, "XDG_CONFIG_HOME", ".config") / APPLICATION / "config.toml"

@@ -1,4 +1,4 @@
-"""Speak to systemd when it started us: readiness, one line of status, priorities in the journal."""
+"""systemd integration: readiness, a status line and journal priorities."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Supervisor:
         self._notify(f"STATUS={line}")
 
     def stopping(self, deadline_s: float) -> None:
-        """We drain; do not kill us before the deadline and a little."""
+        """Report a drain, and ask not to be killed until shortly after its deadline."""
         self._notify(f"STOPPING=1\nEXTEND_TIMEOUT_USEC={int((deadline_s + 5) * 1_000_000)}")
 
     def extend(self, seconds: float) -> None:
@@ -34,7 +34,7 @@ class Supervisor:
         self._notify(f"EXTEND_TIMEOUT_USEC={int(seconds * 1_000_000)}")
 
     def alive(self) -> None:
-        """Feed WatchdogSec; called by the heartbeat, while the event loop and the threads that compute turn."""
+        """Feed WatchdogSec. The heartbeat calls this while the loop and compute threads progress."""
         self._notify("WATCHDOG=1")
 
     def _notify(self, text: str) -> None:

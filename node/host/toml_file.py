@@ -1,7 +1,7 @@
-"""TOML as people write it: in any editor's encoding, and when it is wrong, with the line and what to write there.
+"""Reads hand-written TOML in any editor's encoding, with errors that give the line and a fix.
 
-tomllib says where it stopped and what it expected. What was meant is worked out from that line alone; whatever is proposed
-has been parsed, and nothing is read in another way than it stands there.
+tomllib reports where it stopped and what it expected. Suggestions are derived from that line alone
+and are known to parse. They are never applied automatically.
 """
 
 from __future__ import annotations
@@ -20,31 +20,31 @@ _PLACE: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\
 _UNSEEN: Final = frozenset(
     "\u00a0\u2007\u202f\u3000\u200b\ufeff" + "".join(map(chr, range(0x2000, 0x200B)))
 )
-"""Blanks that text copied from a web page or a letter brings along; nobody sees that they are none."""
+"""Invisible non-ASCII whitespace, as pasted from web pages or word processors."""
 _SAID: Final = {
     "Cannot overwrite a value": "this key is set twice: remove one of the lines",
     "Cannot declare": "this table is defined twice: merge the two",
     "Invalid value": "the value must be a number, true, false or a quoted string",
     "Invalid statement": "neither a [table] nor a key with = and a value",
 }
-"""tomllib's words, which speak of its own work, in those of a person who writes the file."""
+"""User-friendly replacements for tomllib's error messages."""
 _DRIVE: Final = re.compile(r"""(\s*\w+\s*=\s*)"([A-Za-z]:\\[btnfr][^"'\\]*(?:\\[^"'\\]+)*)\"""")
 _REPAIRS_MAX: Final = 100
 _SECRET: Final = "murmura1"
-"""Begins an invite, which may hold a key: such a line is not printed."""
+"""The prefix of an invite. It may contain a key, so such a line is never printed."""
 _LOOKED_AT_MAX: Final = 50
 
 
 @dataclass(frozen=True, slots=True)
 class TomlFile:
-    """What a file says, and where."""
+    """A parsed file that can locate its keys."""
 
     path: Path
     text: str
     data: dict[str, Any]
 
     def where(self, key: str) -> str:
-        """Name the file and the line of a key like `model.layers`; the file alone when no line can be told."""
+        """Return the file and line of a key such as `model.layers`, or just the file if unknown."""
         line = line_of(self.text, key)
         return f"{self.path}, line {line}" if line else str(self.path)
 
@@ -53,9 +53,9 @@ def read_toml_file(path: Path, what: str, *, bytes_max: int) -> TomlFile:
     """Read a TOML file.
 
     Args:
-      what: what the file is, for the errors: "the run file".
+      what: describes the file in errors, e.g. "the run file".
     Raises:
-      NodeError: says in one sentence what is wrong, with the exit code that fits.
+      NodeError: with a one-sentence message and the appropriate exit code.
     """
     try:
         with path.open("rb") as file:
@@ -76,7 +76,7 @@ def read_toml_file(path: Path, what: str, *, bytes_max: int) -> TomlFile:
 
 
 def line_of(text: str, key: str) -> int | None:
-    """Return the line, from 1, where a key is set or a table begins. The parser itself tells: the line that adds it."""
+    """Return the 1-based line of a key or table: the line whose parsing adds it."""
     parts = [re.sub(r"\[\d+\]$", "", part) for part in key.split(".")]
     lines = text.split("\n")
     candidates = [index for index, line in enumerate(lines) if parts[-1] in line]
@@ -92,7 +92,7 @@ def line_of(text: str, key: str) -> int | None:
 
 
 def _decoded(raw: bytes) -> str:
-    """Decode a file by its mark, or as the only thing it can be. A carriage return alone ended lines on old Macs."""
+    """Decode by BOM or inferred encoding. A lone CR is a line ending, as on old Macs."""
     if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         encoding = "utf-16"
     elif raw[1:2] == b"\0" and raw[:1] != b"\0":

@@ -1,7 +1,7 @@
-"""What a line that is no TOML was meant to be: habits from letters, spreadsheets and other kinds of settings files.
+"""Suggests fixes for invalid TOML lines: habits from word processors, spreadsheets and other formats.
 
-Rules change one thing each and are tried one after the other, also on what another rule made; only what the parser takes is
-proposed. Nothing is read that way by itself: a person decides.
+Each rule changes one thing, and rules are chained. Only lines that parse are suggested, and no
+suggestion is applied automatically.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Final
 
 _LINE_MAX: Final = 1000
-"""Characters; a longer line is not what somebody typed."""
+"""In characters. A longer line was not typed by hand."""
 _DEPTH: Final = 3
-"""Mistakes in one line."""
+"""The most mistakes corrected in one line."""
 _STRAIGHT: Final = str.maketrans(
     {
         **dict.fromkeys("\u201c\u201d\u201e\u201f\u00ab\u00bb\u2033", '"'),
@@ -22,13 +22,13 @@ _STRAIGHT: Final = str.maketrans(
         **dict.fromkeys("\u2212\u2013", "-"),
     }
 )
-"""What word processors make of quotes and of a minus."""
+"""Maps typographic quotes and minus signs to ASCII."""
 _SET: Final = re.compile(r"""(\s*[\w."'-]+\s*=\s*)(\S.*?)(\s*(?:\#.*)?)""")
 """Key, value, comment."""
 _NUMBER: Final = re.compile(r"([+-]?)([\d.][\d.,]*(?<!,))((?:[eE][+-]?\d+)?)")
 _GROUPED: Final = re.compile(r"(\d{1,3})(?:[ '_\u00a0\u202f]\d{3})+(?!\d)")
 _NOTHING: Final = ("null", "none", "nil")
-"""TOML has no word for it: such a line is left out, and no text."""
+"""TOML has no null: such a line should be omitted, not quoted as a string."""
 _WORDS: Final = {
     **dict.fromkeys(("true", "yes", "on"), "true"),
     **dict.fromkeys(("false", "no", "off"), "false"),
@@ -36,7 +36,7 @@ _WORDS: Final = {
 
 
 def correction(line: str) -> tuple[str, list[str]]:
-    """Return what is wrong with a line, and what to write instead: two lines where it can mean two things, none if nobody can tell."""
+    """Return a line's problem and its fixes: two if it is ambiguous, none if unknown."""
     if len(line) <= _LINE_MAX:
         for reason, rule in _RULES:
             if found := _applied(rule, line, _DEPTH):
@@ -72,7 +72,7 @@ def _is_toml(line: str) -> bool:
 
 
 def _value(change: Callable[[str], list[str]]) -> Callable[[str], list[str]]:
-    """Make a rule for lines of one that is for values."""
+    """Turn a rule for values into a rule for lines."""
 
     def rule(line: str) -> list[str]:
         found = _SET.fullmatch(line)
@@ -82,7 +82,7 @@ def _value(change: Callable[[str], list[str]]) -> Callable[[str], list[str]]:
 
 
 def _numbers(text: str) -> list[str]:
-    """Return what a number may be that has commas, blanks or apostrophes in it."""
+    """Return the possible readings of a number with commas, spaces or apostrophes."""
     text = text.translate(_STRAIGHT)
     text = _GROUPED.sub(lambda found: re.sub(r"\D", "", found[0]), text)
     found = _NUMBER.fullmatch(text)
@@ -148,4 +148,4 @@ _RULES: Final[tuple[tuple[str, Callable[[str], list[str]]], ...]] = (
     ),
     ("a string needs quotes", _value(_quoted)),
 )
-"""What is wrong, and how to put it right; the most general come last."""
+"""Pairs of a problem and its fix, most general last."""

@@ -1,1 +1,1 @@
-"""Speaking to a node from a machine that runs none: py-libp2p alone, in its own process."""
+"""A light client that queries a node from a machine that does not run one."""

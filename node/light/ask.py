@@ -1,7 +1,7 @@
-"""Ask any node in the world how it is doing, from a machine that runs none.
+"""Queries the status of any remote node, without running a local one.
 
-Through a p2pd that lives for the questions, or, where p2pd has no build, through py-libp2p in a process of its own. What
-either needs is imported when it is asked, p2pd being started first: it takes as long as the imports.
+It uses a temporary p2pd or, on platforms without a p2pd build, py-libp2p in a subprocess. Imports
+are lazy, and p2pd is started first because its startup takes as long as they do.
 """
 
 from __future__ import annotations
@@ -50,11 +50,11 @@ def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
 
 
 class Asker:
-    """Asks many nodes again and again, through one p2pd or light client that stays. Use it as a context manager.
+    """Context manager that polls many nodes through one persistent p2pd or light client.
 
     Args:
       addresses: multiaddrs that end in /p2p/<PeerID>.
-      invite: of the nodes' run; see `status_of`.
+      invite: the invite to the nodes' run; see `status_of`.
     """
 
     def __init__(self, addresses: Sequence[str], *, invite: str | None = None) -> None:
@@ -70,7 +70,7 @@ class Asker:
             self._rounds = by_libp2p.Rounds(self._addresses, invite)
 
     def round(self) -> list[dict[str, Any]]:
-        """Return a row for each address, in their order: `address`, `status` or None, `problem` or None. Raises NodeError."""
+        """Return a row per address, in order: `address`, optional `status` and `problem`. Raises NodeError."""
         rows = self._rounds.round()
         return [
             {"address": address, **row} for address, row in zip(self._addresses, rows, strict=True)

@@ -1,6 +1,6 @@
-"""Asks nodes how they are through py-libp2p, where p2pd has no build: the extra `light`.
+"""Queries node status through py-libp2p (the `light` extra), on platforms without a p2pd build.
 
-It runs in a process of its own, node.light.client: a process that has imported hivemind cannot import libp2p.
+It runs node.light.client in a subprocess, as libp2p cannot be imported alongside hivemind.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from murmura.node.errors import ConfigError, NodeError, UnavailableError
 from murmura.protocols.shown import shown
 
 PEER_S: Final = 20.0
-"""For starting an interpreter, importing py-libp2p (1.3 s) and one question across the world."""
+"""Time to start an interpreter, import py-libp2p (1.3 s) and query a distant node."""
 
 
 def check_installed() -> None:
@@ -53,7 +53,7 @@ def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
 
 
 class Rounds:
-    """Asks many nodes again and again, through one light client that stays."""
+    """Polls many nodes through one persistent light client."""
 
     def __init__(self, addresses: Sequence[str], invite: str | None) -> None:
         check_installed()
@@ -67,7 +67,7 @@ class Rounds:
         self._say(invite or "")
 
     def round(self) -> list[dict[str, Any]]:
-        """Return a row for each address, in their order: `status` or None, `problem` or None. Raises NodeError."""
+        """Return a row per address, in order, with optional `status` and `problem`. Raises NodeError."""
         self._say("")
         assert self._child.stdout is not None
         line = self._child.stdout.readline()
@@ -92,7 +92,7 @@ class Rounds:
 
 
 def _failure(address: str, code: int, stderr: str) -> NodeError:
-    """Turn what the light client said, a sentence and perhaps a hint, into an error with its exit code."""
+    """Convert the light client's message and optional hint into an error with its exit code."""
     lines = [shown(line.strip()) for line in stderr.splitlines() if line.strip()]
     reason = lines[0] if lines else f"the light client ended with exit code {code}"
     if code == exit_codes.CONFIG:

@@ -1,7 +1,7 @@
-"""Asks nodes how they are through a short-lived p2pd. Plain sockets and threads: it works in any program, whatever its event loop.
+"""Queries node status through a temporary p2pd. Uses sockets and threads, so any event loop works.
 
-p2pd             node.light.short_p2pd, started by the caller before this module is imported
-one connection   to p2pd for each question: it dials, opens a stream, and then is that stream
+The caller starts p2pd (node.light.short_p2pd) before importing this module. Each query uses one
+connection to p2pd, which dials, opens a stream, and then becomes that stream.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import Invite
 
 START_S: Final = 60.0
-"""Until p2pd answers: 0.5 s, and many times that on a machine that is busy. One that ends instead is noticed at once."""
+"""p2pd's startup timeout. It takes 0.5 s, far more on a busy machine. An exit is detected at once."""
 _POLL_S: Final = 0.005
 _ANSWER_BYTES_MAX: Final = 1 << 16
-"""Of p2pd itself; the longest is an error with a line for each address."""
+"""Limit on p2pd's own responses. The longest is an error with a line per address."""
 
 
 class HeldBackError(UnavailableError):
-    """p2pd has failed to reach this peer a moment ago and does not try yet, though somebody answers there now."""
+    """p2pd is backing off after a failed dial, although the address now accepts connections."""
 
 
 class Questions:
-    """Asks through one p2pd, from any number of threads."""
+    """Sends queries through one p2pd. Thread-safe."""
 
     def __init__(self, p2pd: ShortP2pd) -> None:
         """Wait until p2pd answers. Raises NodeError."""
@@ -73,11 +73,11 @@ class Questions:
     def ask(
         self, target: Target, invite: Invite | None, deadline_s: float = DEADLINE_S
     ) -> dict[str, Any]:
-        """Return a node's status as `node.light.question.report` puts it.
+        """Return a node's status as formatted by `node.light.question.report`.
 
         Raises:
-          UnavailableError: nobody answers, somebody else does, it is not a Murmura node, it refuses, or takes too long.
-          NodeError: p2pd itself does not answer.
+          UnavailableError: no response, the wrong peer, not a Murmura node, a refusal, or a timeout.
+          NodeError: p2pd itself does not respond.
         """
         try:
             with self._connect(time.monotonic() + deadline_s) as line:
@@ -87,7 +87,7 @@ class Questions:
             raise UnavailableError(f"no answer within {deadline_s:g} s") from error
 
     def leave(self, peer: PeerID) -> None:
-        """End the connection to a node, which counts it among its peers while it lasts."""
+        """Disconnect from a node, which would otherwise count us as a peer."""
         with (
             suppress(NodeError, TimeoutError),
             self._connect(time.monotonic() + DEADLINE_S) as line,
@@ -128,7 +128,7 @@ class Questions:
 
 
 class _Line:
-    """One connection to p2pd. All that is done with it together ends at `end_s`, or raises TimeoutError."""
+    """A connection to p2pd. All operations share the deadline `end_s` and raise TimeoutError."""
 
     def __init__(self, path: str, end_s: float) -> None:
         self._end_s = end_s
@@ -151,12 +151,12 @@ class _Line:
         self._socket.sendall(data)
 
     def receive(self, bytes_max: int) -> bytes:
-        """Return what has come, nothing at the end."""
+        """Return the received bytes; empty at EOF."""
         self._socket.settimeout(self.left_s())
         return self._socket.recv(bytes_max)
 
     def request(self, request: Request) -> Response:
-        """Ask p2pd itself, and read not a byte more than its answer: a stream may follow. Raises NodeError."""
+        """Send p2pd a request and read only its response, as a stream may follow. Raises NodeError."""
         try:
             self.send(encode_delimited(request))
             response = Response()
@@ -211,7 +211,7 @@ def _converse(line: _Line, question: Question) -> dict[str, Any]:
 
 
 def _why_not(said: str, target: Target, left_s: float) -> UnavailableError:
-    """Turn p2pd's reason for not reaching a node into ours. Go's words; a test has a node for each of them."""
+    """Translate p2pd's dial error. This matches Go's messages, each of which has a test."""
     if "peer id mismatch" in said:
         return UnavailableError(ANOTHER_PEER)
     if "failed to negotiate" in said:

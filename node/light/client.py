@@ -1,8 +1,8 @@
-"""Ask a node how it is, as a stranger: `python -P -m murmura.node.light.client MULTIADDR`.
+"""Queries a node's status as a non-member: `python -P -m murmura.node.light.client MULTIADDR`.
 
-Prints the public status as one JSON object, or one sentence on stderr saying why there is none. TCP, Noise and Yamux
-by py-libp2p; nothing is installed, started or left behind on this machine, and the identity used lives for this one
-question. The only module that imports libp2p.
+Prints the public status as one JSON object, or a one-sentence error on stderr. Uses py-libp2p's
+TCP, Noise and Yamux with an ephemeral identity, and installs, starts or leaves nothing on this
+machine. This is the only module that imports libp2p.
 """
 
 from __future__ import annotations
@@ -61,12 +61,12 @@ T = TypeVar("T")
 async def ask_status(
     target: Target, deadline_s: float, invite: Invite | None = None
 ) -> tuple[PublicStatus, float | None]:
-    """Return what the node says of itself, and its clock minus ours in seconds, if it says the time.
+    """Return the node's status and, if it reports the time, its clock minus ours in seconds.
 
     Args:
-      invite: to the node's run. Its key is proved, never sent.
+      invite: the invite to the node's run. Possession of its key is proven; the key is never sent.
     Raises:
-      UnavailableError: nobody answers, somebody else does, it is not a Murmura node, it refuses, or takes too long.
+      UnavailableError: no response, the wrong peer, not a Murmura node, a refusal, or a timeout.
     """
     try:
         with trio.fail_after(deadline_s):
@@ -134,7 +134,7 @@ async def _negotiate(connection: Any, protocol: TProtocol) -> None:
 
 
 async def _step(failure: str, action: Callable[[], Awaitable[T]]) -> T:
-    """Do one step on the way to the answer, and say in plain words that it was this one which failed."""
+    """Run one step of a query, and name that step in the error if it fails."""
     try:
         return await action()
     except NodeError:
@@ -146,7 +146,7 @@ async def _step(failure: str, action: Callable[[], Awaitable[T]]) -> T:
 
 
 def answer_rounds(addresses: list[str], deadline_s: float) -> int:
-    """Ask all addresses at once for each line on stdin, and print what came back as one line of JSON. Raises ConfigError."""
+    """For each stdin line, query all addresses at once and print a JSON line. Raises ConfigError."""
     text = sys.stdin.readline().strip()
     invite = read_invite(text) if text else None
     targets = [read_target(address) for address in addresses]

@@ -1,7 +1,7 @@
-"""The question how a node is, apart from what carries it: py-libp2p or p2pd. No clock but the wall's, no IO.
+"""The status query, independent of the transport (py-libp2p or p2pd). No I/O; wall clock only.
 
 question = Question(target, invite, opener=our PeerID)
-send question.opening(), then give question.receive() what comes, until it returns the answer
+send question.opening(), then feed question.receive() until it returns the response
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ from murmura.protocols.run.public import (
 from murmura.protocols.schema import encode
 
 DEADLINE_S: Final = 10.0
-"""For a whole question; a node on the other side of the world needs about 7 round trips, 2 s."""
+"""Timeout of a whole query. A node across the world needs about 7 round trips, or 2 s."""
 AT_ONCE: Final = 32
-"""Questions under way: a table of hundreds of nodes must not look like an attack on this machine's network."""
+"""Queries in flight. Polling hundreds of nodes must not look like an attack to the local network."""
 SCHEMA_VERSION: Final = 1
-"""Of what is printed. Keys are only ever added."""
+"""Version of the printed output. Keys are only ever added."""
 PROTOCOL: Final = protocol_of(STATUS_SERVICE)
 _LIMITS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, tensors_max=0)
 PIECE_BYTES: Final = PREFIX_BYTES + _LIMITS.header_bytes_max
@@ -58,22 +58,22 @@ HUNG_UP: Final = "it hung up before it answered"
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where to connect and who must answer there."""
+    """An address and the peer expected there."""
 
     host: str
     port: int
     peer: PeerID
     address: str
-    """The whole multiaddr but for the peer."""
+    """The multiaddr without its peer part."""
 
     @property
     def nobody(self) -> str:
-        """What to say when no connection can be made."""
+        """The error message for a failed connection."""
         return f"no response from {self.host} port {self.port}"
 
 
 def read_target(address: str) -> Target:
-    """Read /ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT/p2p/PEERID. Raises ConfigError, saying what would be right."""
+    """Parse /ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT/p2p/PEERID. Raises ConfigError with a hint."""
     try:
         peer = check_address(address)
     except InviteError as error:
@@ -90,7 +90,7 @@ def read_target(address: str) -> Target:
 
 
 def read_invite(text: str) -> Invite:
-    """Read what --join was given. Raises ConfigError."""
+    """Parse the value of --join. Raises ConfigError."""
     try:
         return invite_from_text(text)
     except InviteError as error:
@@ -98,7 +98,7 @@ def read_invite(text: str) -> Invite:
 
 
 def report(status: PublicStatus, skew_s: float | None) -> dict[str, Any]:
-    """Return what is printed."""
+    """Return the report to print."""
     facts = encode(status)
     del facts["time_s"]
     facts["run"] = str(status.run) if status.run else None
@@ -111,13 +111,12 @@ def report(status: PublicStatus, skew_s: float | None) -> dict[str, Any]:
 
 
 class Question:
-    """Says hello and asks in one go, and reads both answers."""
+    """Sends the hello and the request together, and reads both responses."""
 
     def __init__(self, target: Target, invite: Invite | None, *, opener: PeerID) -> None:
-        """
-        Args:
-          invite: to the node's run. Its key is proved, never sent.
-          opener: who the node sees at the other end of the stream; the proof holds for no one else.
+        """Args:
+        invite: the invite to the node's run. Possession of its key is proven; it is never sent.
+        opener: our PeerID as the node sees it. The proof is valid only for this peer.
         """
         self.server = target.peer
         self._hello = _hello(invite, opener=opener, server=target.peer)
@@ -126,19 +125,19 @@ class Question:
         self._sent_s = 0.0
 
     def opening(self) -> bytes:
-        """Return all that is sent. The node's clock is compared with the middle between this and its answer."""
+        """Return the bytes to send. The node's clock is compared with the round trip's midpoint."""
         self._sent_s = unix_s()
         return encode_frame(FrameKind.HELLO, encode(self._hello)) + encode_frame(
             FrameKind.REQUEST, CONTRIBUTIONS_REQUEST
         )
 
     def receive(self, piece: bytes) -> tuple[PublicStatus, float | None] | None:
-        """Take what has come; nothing means that the node hung up.
+        """Consume received bytes. Empty input means that the node closed the stream.
 
         Returns:
-          what the node says of itself, and its clock minus ours in seconds, if it says the time; None until all is here.
+          the status and, if reported, the node's clock minus ours in seconds; None until complete.
         Raises:
-          UnavailableError: the node refuses, hangs up, or does not keep to the protocol.
+          UnavailableError: the node refuses, disconnects or violates the protocol.
         """
         if not piece:
             raise UnavailableError(HUNG_UP)
@@ -154,7 +153,7 @@ class Question:
         return None
 
     def _next_message(self) -> tuple[Any] | None:
-        """Take one frame off what has come, and return its message; None when it is not all here."""
+        """Pop one frame from the buffer and return its message, or None if it is incomplete."""
         if len(self._pending) < PREFIX_BYTES:
             return None
         prefix = decode_prefix_untrusted(bytes(self._pending[:PREFIX_BYTES]), _LIMITS)
@@ -185,7 +184,7 @@ class Question:
 
 
 def _hello(invite: Invite | None, *, opener: PeerID, server: PeerID) -> Hello:
-    """Say who we are: a visitor, or one that holds an invite to the run."""
+    """Identify us as a visitor or as the holder of an invite to the run."""
     if invite is None:
         return Hello(role="visitor")
     return with_proof(

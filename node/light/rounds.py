@@ -1,4 +1,4 @@
-"""Asks many nodes again and again through one p2pd: for `murmura top`."""
+"""Polls many nodes through one p2pd, for `murmura top`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from murmura.protocols.ids import PeerID
 
 
 class Rounds:
-    """Each round asks every address once, many at the same time."""
+    """Each round queries every address once, concurrently."""
 
     def __init__(
         self, start: Callable[[], ShortP2pd], addresses: Sequence[str], invite: str | None
     ) -> None:
-        """Raises ConfigError for an address or an invite that is none, NodeError when p2pd does not start."""
+        """Raises ConfigError for an invalid address or invite, NodeError if p2pd fails to start."""
         self._start = start
         self._targets = [read_target(address) for address in addresses]
         self._invite = read_invite(invite) if invite else None
@@ -35,7 +35,7 @@ class Rounds:
             raise
 
     def round(self) -> list[dict[str, Any]]:
-        """Return a row for each address, in their order: `status` or None, `problem` or None. Raises NodeError."""
+        """Return a row per address, in order, with optional `status` and `problem`. Raises NodeError."""
         rows: list[dict[str, Any]] = [{} for _ in self._targets]
         held_back = self._ask({target.peer for target in self._targets}, rows)
         if held_back:
@@ -46,7 +46,7 @@ class Rounds:
         return rows
 
     def _ask(self, peers: set[PeerID], rows: list[dict[str, Any]]) -> set[PeerID]:
-        """Fill in the rows of these peers; return those that p2pd held back."""
+        """Fill in these peers' rows, and return the peers in p2pd's dial backoff."""
         waiting: queue.SimpleQueue[PeerID] = queue.SimpleQueue()
         for peer in sorted(peers):
             waiting.put(peer)
@@ -72,7 +72,7 @@ class Rounds:
         return held_back
 
     def _ask_one(self, peer: PeerID, rows: list[dict[str, Any]]) -> bool:
-        """Ask a peer at each address that was given for it, one after the other: p2pd has one connection to a peer."""
+        """Query a peer at each of its addresses in turn, as p2pd has one connection per peer."""
         held_back = False
         for index, target in enumerate(self._targets):
             if target.peer != peer:

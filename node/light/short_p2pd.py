@@ -1,6 +1,6 @@
-"""A p2pd for a few questions: an identity that nobody has seen before, no port, and nothing that looks for others.
+"""A temporary p2pd for a few queries: an ephemeral identity, no listening port and no discovery.
 
-Only the standard library: the program takes half a second to start, in which the caller loads what it speaks with.
+Standard library only, so that the caller can load its other imports during p2pd's 0.5 s startup.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from murmura.node.errors import NodeError, file_error
 from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX
 
 SHORT_FOLDER: Final = "/tmp"
-"""Where the socket is when $TMPDIR is too long for one."""
+"""The socket's directory if $TMPDIR is too long for a socket path."""
 ORPHAN_S: Final = 30
-"""p2pd ends by itself when its last lasting connection does, or when it has had none for so long."""
+"""p2pd exits when its last persistent connection closes, or after this long without one."""
 _NAME_BYTES: Final = len("/murmura-12345678/p2pd.sock")
 _STOP_S: Final = 2.0
 
 
 class ShortP2pd:
-    """Started at once, ended by `stop`; `control_path` is there a little later."""
+    """Starts on construction and runs until `stop`. `control_path` appears shortly after the start."""
 
     def __init__(self, program: Path) -> None:
         """Raises NodeError when there is no room for its socket, or it cannot be started."""
@@ -60,7 +60,7 @@ class ShortP2pd:
         ]
 
     def check_running(self) -> None:
-        """Raise NodeError with its last words when it has ended."""
+        """Raise NodeError with p2pd's last output if it has exited."""
         code = self._child.poll()
         if code is not None:
             said = self._log.read_text("utf-8", "replace").split("\n")
@@ -71,7 +71,7 @@ class ShortP2pd:
         return self._child.wait(seconds)
 
     def stop(self) -> None:
-        """End it, and leave nothing behind."""
+        """Stop p2pd and remove its files."""
         self._child.terminate()
         try:
             self._child.wait(_STOP_S)

@@ -1,1 +1,1 @@
-"""p2pd, the go-libp2p transport: started, supervised and spoken to natively from trio."""
+"""Starts, supervises and talks to p2pd, the go-libp2p transport, natively from trio."""

@@ -1,6 +1,6 @@
-"""Multiaddrs as p2pd wants them, and whether this machine can listen on them.
+"""Multiaddr encoding for p2pd, and checks that this machine can listen on an address.
 
-Spelling is the `multiaddr` library's work, but for /unix: it drops the leading slash of the path, which p2pd needs.
+The `multiaddr` library encodes all but /unix, where it drops the leading slash that p2pd needs.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ def addresses_from_bytes(raw_addresses: Iterable[bytes]) -> list[str]:
 
 
 def origin_of(raw: bytes) -> str:
-    """Return where a connection comes from, as coarsely as addresses are given out: an IPv4 address, or an IPv6 /64.
+    """Return a connection's origin at allocation granularity: an IPv4 address or an IPv6 /64.
 
-    Of a relayed connection it is the relay's: the first in the multiaddr. Empty when there is none.
+    For a relayed connection this is the relay's, the first in the multiaddr. Empty if there is none.
     """
     for text in addresses_from_bytes([raw]):
         _, kind, host, *_ = [*text.split("/"), "", "", ""]
@@ -72,14 +72,14 @@ def can_be_dialled(text: str) -> bool:
 
 
 def is_relayed(address: str) -> bool:
-    """Whether a connection by this address is carried by a third peer."""
+    """Return whether this address goes through a relay."""
     return "/p2p-circuit" in address
 
 
 def in_order_of_reach(addresses: Iterable[str]) -> list[str]:
-    """Sort a peer's addresses, public ones first; those of loopback are left out where it has any other.
+    """Sort a peer's addresses, public first, and drop loopback ones if there are others.
 
-    On another machine a loopback address leads to whoever listens there.
+    A remote peer's loopback address would reach whatever listens on this machine.
     """
     hosts = {address: host_of(address) for address in addresses}
     elsewhere = [address for address, host in hosts.items() if host is None or not host.is_loopback]
@@ -93,7 +93,7 @@ def unix_address_bytes(path: Path) -> bytes:
 
 
 def split_peer(address: str) -> tuple[PeerID, str]:
-    """Split `/ip4/.../p2p/<PeerID>` into who and where. Raises ValueError with the reason."""
+    """Split `/ip4/.../p2p/<PeerID>` into peer and address. Raises ValueError with the reason."""
     where, marker, peer = address.rpartition("/p2p/")
     if not marker or not where:
         raise ValueError(f"{address!a} has no peer ID: it must end in /p2p/<PeerID>")
@@ -101,10 +101,10 @@ def split_peer(address: str) -> tuple[PeerID, str]:
 
 
 def with_port_of(listen: str, actual: Iterable[str]) -> str:
-    """Return `listen` with the port that p2pd chose for it, when it asked for any (port 0).
+    """Return `listen` with port 0 replaced by the port that p2pd chose.
 
     Args:
-      actual: addresses p2pd reports. One of the same transport is taken: /ip4/0.0.0.0 is reported by interface.
+      actual: p2pd's addresses, matched by transport since /ip4/0.0.0.0 is reported per interface.
     """
     parts = listen.split("/")
     if len(parts) < 5 or parts[4] != "0":
@@ -121,7 +121,7 @@ def with_port_of(listen: str, actual: Iterable[str]) -> str:
 
 
 def of_this_machine(listen: Sequence[str]) -> Sequence[str]:
-    """Leave out IPv6 where there is none, as in many containers, if another way in is left."""
+    """Drop IPv6 addresses if IPv6 is unavailable, as in many containers, and others remain."""
     try:
         with socket.socket(socket.AF_INET6) as probe:
             probe.bind(("::", 0))
@@ -131,9 +131,9 @@ def of_this_machine(listen: Sequence[str]) -> Sequence[str]:
 
 
 def at_announced_ports(listen: Sequence[str], announce: Sequence[str]) -> list[str]:
-    """Return where to listen: at the port that is announced, where any would do.
+    """Return the listen addresses with port 0 replaced by the announced port, if that is free.
 
-    One that is taken here belongs to a tunnel or a proxy of this machine, which finds us at any other.
+    If it is in use, it belongs to a local tunnel or proxy, which reaches us on another port.
     """
     found = []
     for asked, wanted in zip(listen, with_announced_ports(listen, announce), strict=True):
@@ -147,9 +147,9 @@ def at_announced_ports(listen: Sequence[str], announce: Sequence[str]) -> list[s
 
 
 def quic_beside(listen: Iterable[str]) -> list[str]:
-    """Return how to listen by QUIC where a node does by TCP on all interfaces: at the same port, or any if that is taken.
+    """Return QUIC addresses for the wildcard TCP ones, on the same port or any if that is in use.
 
-    Nothing for who has chosen single interfaces, or QUIC already.
+    Empty if the user has chosen specific interfaces, or QUIC already.
     """
     listen = list(listen)
     if any("/quic-v1" in address for address in listen):
@@ -167,16 +167,16 @@ def quic_beside(listen: Iterable[str]) -> list[str]:
 
 
 def check_can_listen(listen: str, *, setting: str = "--listen") -> None:
-    """Try to take the port of one address and let it go again.
+    """Check that an address can be bound, by binding and releasing it.
 
-    p2pd would not notice: it sets SO_REUSEPORT, so two nodes of one user would share a port, and each get half of the
-    other's connections.
+    p2pd would not detect a conflict: it sets SO_REUSEPORT, so two nodes of one user would share a
+    port and each receive half of the other's connections.
 
     Args:
-      setting: what a person changes to choose another one.
+      setting: the setting that selects another address.
     Raises:
-      BusyError: another program has the port.
-      ConfigError: this machine does not have that address, or may not use that port.
+      BusyError: the port is in use.
+      ConfigError: the address is not local, or the port is not permitted.
     """
     parts = listen.split("/")
     families = {"ip4": socket.AF_INET, "ip6": socket.AF_INET6}

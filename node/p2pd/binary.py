@@ -1,4 +1,4 @@
-"""Where the p2pd program is. Imports nothing heavy, so that a command can start it first and load the rest meanwhile."""
+"""Locates the p2pd binary. No heavy imports, so a command can start p2pd and then load the rest."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The control client of p2pd: one short-lived unix connection per request, one that stays per stream.
+"""p2pd's control client: a short-lived Unix connection per request, a persistent one per stream.
 
-Everything has a deadline; what p2pd answers is bounded and checked, though it is our own child: parts of it (addresses,
-error texts, protocol names) were chosen by peers.
+Every request has a deadline. Responses are bounded and validated, although p2pd is our own child,
+because peers control parts of them (addresses, error texts, protocol names).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Notice, StreamClosedError
 
 MESSAGE_BYTES_MAX: Final = 4 << 20
-"""A control message; the largest are lists of a thousand peers (200 kB) and published notices (1 MB in GossipSub)."""
+"""The largest control messages are 1,000-peer lists (200 kB) and GossipSub messages (1 MB)."""
 
 _REASON_CHARACTERS_MAX: Final = 300
 
@@ -46,7 +46,7 @@ M = TypeVar("M", bound=Message)
 
 
 class P2pdRefusedError(Exception):
-    """p2pd is there and answered that it could not. The text is escaped: peers have a say in it."""
+    """p2pd responded with an error. The text is escaped, since peers can influence it."""
 
 
 class P2pdGoneError(Exception):
@@ -54,13 +54,10 @@ class P2pdGoneError(Exception):
 
 
 class ControlClient:
-    """Speaks to the p2pd behind one control socket. Stateless: it survives any number of restarts."""
+    """Client for one p2pd control socket. Stateless, so it survives p2pd restarts."""
 
     def __init__(self, control_path: Path, *, timeout_s: float = 10.0) -> None:
-        """
-        Args:
-          timeout_s: for everything that p2pd answers by itself, and for dialing a peer.
-        """
+        """`timeout_s` applies to requests that p2pd handles locally, and to dialling a peer."""
         self._control_path = control_path
         self._timeout_s = timeout_s
 
@@ -70,7 +67,7 @@ class ControlClient:
         return PeerID(response.identify.id), addresses_from_bytes(response.identify.addrs)
 
     async def connect(self, peer: PeerID, addresses: Sequence[str]) -> None:
-        """Connect to a peer. Raises ValueError for an address that is none, P2pdRefusedError when nobody answers."""
+        """Connect to a peer. Raises ValueError (bad address) or P2pdRefusedError (no response)."""
         raw = [address_to_bytes(address) for address in addresses]
         connect = ConnectRequest(peer=peer, addrs=raw, timeout=self._timeout_for_p2pd())
         await self._ask(Request(type=Request.CONNECT, connect=connect))
@@ -106,8 +103,8 @@ class ControlClient:
     async def hold(self) -> UnixStream:
         """Return a connection that keeps p2pd alive while it is open.
 
-        p2pd counts the clients that have upgraded to its persistent form, as the dht process does, and ends when the
-        last one leaves: without a connection of our own, the death of the dht process would be p2pd's as well.
+        p2pd exits when its last persistent client disconnects. The DHT process is one, so without a
+        connection of our own, its death would also end p2pd.
         """
         stream, _ = await self._begin(Request(type=Request.PERSISTENT_CONN_UPGRADE))
         return stream
@@ -119,7 +116,7 @@ class ControlClient:
         return P2pdStream(stream.detach(), peer, relayed=_goes_through(response.stream_info))
 
     def _timeout_for_p2pd(self) -> int:
-        """Seconds, less than ours, so that p2pd gets to say why."""
+        """Return a timeout in seconds shorter than ours, so that p2pd can report the reason."""
         return max(1, int(self._timeout_s) - 1)
 
     async def _ask(self, request: Request) -> Response:
@@ -128,7 +125,7 @@ class ControlClient:
         return response
 
     async def _begin(self, request: Request) -> tuple[UnixStream, Response]:
-        """Send one request on a connection of its own and return that with the answer."""
+        """Send a request on a new connection, and return the connection and the response."""
         stream: UnixStream | None = None
         try:
             with trio.fail_after(self._timeout_s):
@@ -154,12 +151,12 @@ def _one_line(text: str) -> str:
 
 
 def _goes_through(info: StreamInfo) -> bool:
-    """Tell whether a third peer carries the stream."""
+    """Return whether the stream is relayed."""
     return any(map(is_relayed, addresses_from_bytes([info.addr])))
 
 
 async def accept_stream(raw: UnixStream) -> tuple[str, P2pdStream]:
-    """Read who opened a stream, and on which protocol, from a connection that p2pd made to us. The stream takes its place."""
+    """Read the peer and protocol from p2pd's inbound connection, which then becomes the stream."""
     info = await read_delimited(raw, StreamInfo)
     opened = P2pdStream(
         raw.detach(), PeerID(info.peer), origin_of(info.addr), relayed=_goes_through(info)
@@ -174,7 +171,7 @@ async def read_notice(stream: UnixStream) -> Notice:
 
 
 async def read_delimited(stream: UnixStream, kind: type[M]) -> M:
-    """Read one message and not a byte more: what follows belongs to the stream. Raises StreamClosedError."""
+    """Read exactly one message, as what follows belongs to the stream. Raises StreamClosedError."""
     prefix = b""
     try:
         while (length := decode_length(prefix, MESSAGE_BYTES_MAX)) is None:

@@ -1,7 +1,6 @@
-"""Find a way to a peer: its addresses, then a direct connection that a third peer helps with, then one through others.
+"""Dials a peer: first its addresses, then by hole punching, then through relays.
 
-Each way gets a head start before the next one is tried beside it, and the first that leads there wins: a router does not refuse a
-dial, it lets it wait.
+Attempts are staggered and the first success wins, because routers drop dials rather than refuse.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from murmura.protocols.relaying import relays_between
 DIRECT_S: Final = 0.3
 """Most round trips take less."""
 PUNCH_S: Final = 0.7
-"""For a common peer to ask the other end, and for both dials to meet: three round trips."""
+"""Time for a common peer to contact the other end and for both dials to meet: three round trips."""
 RELAY_S: Final = 1.0
-"""For one relay, so that a pair goes through the one that it has chosen. It may have just died."""
+"""Head start of a pair's preferred relay, which may have just died."""
 NOT_PUNCHED_MAX: Final = 512
 
 Introduce: TypeAlias = Callable[[PeerID], Awaitable[Sequence[str]]]
-"""Has a peer dial us; returns where it is to be dialled meanwhile, nothing when nobody could ask it."""
+"""Has a peer dial us. Returns its addresses to dial, or none if no common peer reaches it."""
 Attempt: TypeAlias = tuple[Callable[[], Awaitable[None]], float]
 """A way to connect, and its head start in seconds."""
 
@@ -39,7 +38,7 @@ async def _by_nobody(peer: PeerID) -> Sequence[str]:
 
 
 class Dialler:
-    """Dials peers by p2pd."""
+    """Dials peers through p2pd."""
 
     def __init__(
         self,
@@ -51,7 +50,7 @@ class Dialler:
         self._own = own
         self._direct_peers = direct_peers
         self._not_punched: dict[PeerID, None] = {}
-        """Between us and them is a router that lets no dial in: they are relayed at once, and tried again by `punch` only."""
+        """Peers for which hole punching failed. They are relayed at once; only `punch` retries."""
         self.introduce: Introduce = _by_nobody
         self._waiting: dict[trio.CancelScope, PeerID] = {}
 
@@ -74,7 +73,7 @@ class Dialler:
                 del self._waiting[scope]
 
     async def dial(self, peer: PeerID, addresses: Sequence[str]) -> None:
-        """Connect to a peer, by whichever way is there first. Raises PeerUnreachableError, and ValueError for what is no address."""
+        """Connect by the fastest route. Raises PeerUnreachableError, or ValueError (bad address)."""
         for address in addresses:
             address_to_bytes(address)
 
@@ -104,10 +103,10 @@ class Dialler:
             raise PeerUnreachableError(peer, str(error)) from error
 
     async def punch(self, peer: PeerID, addresses: Sequence[str], *, relays: bool) -> bool:
-        """Dial a peer that is dialling us. True when there is a direct connection.
+        """Dial a peer that is dialling us. Return True if there is a direct connection.
 
         Args:
-          relays: go through another one if that fails; p2pd gives direct addresses half a second's start.
+          relays: fall back to a relay; p2pd gives direct addresses a 0.5 s head start.
         """
         ways = await self._ways_through_others(peer) if relays else []
         connect = partial(self._client.connect, peer)
@@ -119,7 +118,7 @@ class Dialler:
         return await self._was_punched(peer)
 
     async def _was_punched(self, peer: PeerID) -> bool:
-        """Look how we are connected now, and remember it."""
+        """Check and record whether the connection is now direct."""
         punched = peer in await self._direct_peers()
         self._not_punched.pop(peer, None)
         if not punched:
@@ -136,9 +135,9 @@ class Dialler:
 
 
 async def first_of(attempts: Sequence[Attempt]) -> None:
-    """Make one attempt after the other, each when the one before has failed or had its head start; return when one succeeds.
+    """Start each attempt once the previous one has failed or had its head start, until one succeeds.
 
-    Raises P2pdGoneError or P2pdRefusedError, that of the first attempt, when none does.
+    If all fail, raises the first attempt's P2pdGoneError or P2pdRefusedError.
     """
     errors: dict[int, P2pdGoneError | P2pdRefusedError] = {}
 

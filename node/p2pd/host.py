@@ -1,10 +1,10 @@
-"""The real Host: libp2p through a p2pd that is kept alive.
+"""The production Host: libp2p through a supervised p2pd.
 
     async with P2pdHost.open(options, identity.peer_id) as host: ...
 
-When p2pd dies it is started again with the same identity and port; handlers and subscriptions are registered anew,
-peers we were connected to are dialed again, and `on_restart` hooks run. Streams that were open are lost; opening one
-waits a bounded time meanwhile. Above, nothing notices more than a pause.
+If p2pd dies, it is restarted with the same identity and port. Handlers and subscriptions are
+re-registered, connected peers are redialled, and `on_restart` hooks run. Open streams are lost,
+and opening a new one waits for a bounded time. Higher layers see only a pause.
 """
 
 from __future__ import annotations
@@ -56,27 +56,27 @@ RESTART_WAIT_S: Final = 15.0
 BACKOFF_FIRST_S: Final = 0.1
 BACKOFF_MAX_S: Final = 30.0
 STEADY_S: Final = 60.0
-"""After running this long, the next end is treated as the first."""
+"""Uptime after which the restart backoff is reset."""
 REFRESH_S: Final = 10.0
-"""Between looks at our own addresses and the connected peers; two small requests to p2pd."""
+"""Interval between refreshes of our addresses and connected peers: two small requests to p2pd."""
 REFRESH_FIRST_S: Final = 2.0
-"""The first of those pauses, which double: a router gives us a port, and p2pd a new address, seconds after the start."""
+"""The first interval, which then doubles. A router's port mapping adds an address within seconds."""
 REFRESH_PAUSE_S: Final = 0.2
-"""Peers that arrive together are looked at together."""
+"""Debounces refreshes when several peers connect together."""
 MISSES_MAX: Final = 3
-"""Looks in a row without an answer, 10 s each, until p2pd counts as stuck."""
+"""Consecutive unanswered refreshes, 10 s each, after which p2pd counts as stuck."""
 PING: Final = "/ipfs/ping/1.0.0"
 """Answered by every libp2p host."""
 PING_BYTES: Final = 32
 DIRECT_S: Final = 3.0
-"""For a stream by p2pd's own means, before others are asked to relay: a router does not refuse a dial, it lets it wait."""
+"""Time for p2pd to open a stream before relays are tried. Routers drop dials rather than refuse."""
 RELAYED_S: Final = 0.5
-"""The same for a peer that was relayed: if its connection has just ended, p2pd waits for a dial that cannot succeed."""
+"""The same for a relayed peer: after a disconnect, p2pd waits on a dial that cannot succeed."""
 REDIAL_AT_ONCE: Final = 8
 REDIAL_SEEN_S: Final = 0.1
-"""Kademlia dials a peer that it was greeting 5 to 10 ms after the connection has ended; a second end holds."""
+"""Kademlia redials a peer it was greeting 5 to 10 ms after a disconnect; a second one sticks."""
 DISCONNECTS_MAX: Final = 3
-"""A peer that dials us is back again, whatever we do: who may not talk to us is refused by those who serve."""
+"""Bounded, because a peer can always dial us again. The services reject peers that are not allowed."""
 
 
 class P2pdHost:
@@ -100,7 +100,7 @@ class P2pdHost:
         self._restart_hooks: list[Callable[[], Awaitable[None]]] = []
         self._outbound_streams: weakref.WeakSet[P2pdStream] = weakref.WeakSet()
         self._restart_wanted = False
-        """p2pd ends because it is to be started with other options."""
+        """p2pd is being stopped in order to restart it with different options."""
         self.restarts = 0
 
     @classmethod
@@ -108,12 +108,12 @@ class P2pdHost:
     async def open(cls, options: P2pdOptions, peer_id: PeerID) -> AsyncIterator[P2pdHost]:
         """Start p2pd and keep it running until the block ends.
 
-        There is a nursery inside: an exception of the block comes out of it in an ExceptionGroup.
+        The block runs in a nursery, so its exceptions are wrapped in an ExceptionGroup.
 
         Args:
-          peer_id: the identity's; a p2pd that says another is a bug.
+          peer_id: the identity's PeerID. It is a bug if p2pd reports another.
         Raises:
-          NodeError: the port is taken, a path too long, p2pd not installed or unable to start.
+          NodeError: the port is in use, a path is too long, or p2pd is missing or fails to start.
         """
         options.check()
         listener = sockets.listen(options.streams_path)
@@ -147,40 +147,40 @@ class P2pdHost:
 
     @property
     def control_path(self) -> Path:
-        """p2pd's control socket, for the dht process. The path stays the same; what answers changes at a restart."""
+        """p2pd's control socket, for the DHT process. The path is stable across restarts."""
         return self._options.control_path
 
     @property
     def listen(self) -> Sequence[str]:
-        """What was asked for in the options, with the ports that were chosen."""
+        """The configured listen addresses, with the ports that were chosen."""
         return self._options.listen
 
     @property
     def p2pd_pid(self) -> int | None:
-        """For the accounts of `status`; None while it restarts."""
+        """For resource accounting in `status`; None during a restart."""
         return self._process.pid if self._process is not None else None
 
     @property
     def streams_refused(self) -> int:
-        """Streams of peers that were closed at once because too many were open."""
+        """Inbound streams rejected because too many were open."""
         return self._inbound.refused
 
     def on_restart(self, hook: Callable[[], Awaitable[None]]) -> None:
-        """Run `hook` each time p2pd has come back and handlers are in place. Whoever shares p2pd reconnects then."""
+        """Run `hook` after each restart, once handlers are in place, so p2pd's clients can reconnect."""
         self._restart_hooks.append(hook)
 
     def addresses(self) -> Sequence[str]:
         return [f"{address}/p2p/{self._peer_id}" for address in self._addresses]
 
     def remember(self, peer: PeerID, addresses: Sequence[str]) -> None:
-        """Note where a peer can be reached, without its /p2p/ part, for when p2pd does not know.
+        """Store a peer's addresses, without the /p2p/ part, as a fallback for p2pd.
 
-        Peers say so themselves: what is no address is left out, or else none of the others could be dialled.
+        Peers supply these, so invalid ones are dropped: one would make the whole dial fail.
         """
         self._known.remember(peer, [address for address in addresses if can_be_dialled(address)])
 
     async def connect(self, address: str) -> PeerID:
-        """Dial one multiaddr. Raises PeerUnreachableError, and ValueError for what is no multiaddr of a peer."""
+        """Dial one multiaddr. Raises PeerUnreachableError, or ValueError if it is not a peer's."""
         peer, where = split_peer(address)
         await self._wait_up(peer)
         await self._dialler.dial(peer, list(dict.fromkeys([where, *self._known.addresses(peer)])))
@@ -189,7 +189,7 @@ class P2pdHost:
         return peer
 
     async def disconnect(self, peer: PeerID) -> None:
-        """End all connections to a peer. Takes a moment: libp2p's Kademlia, while it greets a peer, dials it once more."""
+        """Close all connections to a peer. Takes a moment, as Kademlia may redial while greeting."""
         await self._wait_up(peer)
         try:
             for _ in range(DISCONNECTS_MAX):
@@ -209,7 +209,7 @@ class P2pdHost:
         return [peer for peer in connected if peer != self._peer_id]
 
     async def direct_peers(self) -> dict[PeerID, str]:
-        """Return the peers with a connection that nobody relays, each with an address of it; none while p2pd restarts."""
+        """Return the directly connected peers, each with an address; none while p2pd restarts."""
         try:
             connected = await self._client.list_peers()
         except (P2pdGoneError, P2pdRefusedError):
@@ -221,11 +221,11 @@ class P2pdHost:
         }
 
     def relayed_peers(self) -> frozenset[PeerID]:
-        """Return whom we are connected to through others only, as of the last look; it is at most REFRESH_S old."""
+        """Return the peers with only relayed connections, as of at most REFRESH_S ago."""
         return self._known.relayed
 
     async def ping(self, peer: PeerID, seconds: float) -> bool:
-        """Whether a connected peer's p2pd answers within so many seconds; True as well when there is nothing to ask."""
+        """Return False if a ping of the peer's p2pd times out; True also if it is disconnected."""
         sent = os.urandom(PING_BYTES)
         with trio.move_on_after(seconds) as asking:
             try:
@@ -240,13 +240,13 @@ class P2pdHost:
         return not asking.cancelled_caught
 
     def introduce_by(self, introduce: Introduce) -> None:
-        """Have others asked for help when a peer cannot be dialled."""
+        """Set the callback that asks common peers for help when a peer cannot be dialled."""
         self._dialler.introduce = introduce
 
     async def punch(self, peer: PeerID, addresses: Sequence[str], *, relays: bool) -> bool:
-        """Dial a peer that is dialling us, instead of speaking with it through others. True when that has made it direct.
+        """Dial a peer that is dialling us. Return True if the connection is now direct.
 
-        p2pd dials nobody to whom it has a connection of any kind, so one through others is ended first.
+        p2pd never dials a connected peer, so a relayed connection is closed first.
         """
         await self._wait_up(peer)
         try:
@@ -260,10 +260,10 @@ class P2pdHost:
             self._look_again.set()
 
     def listen_by_quic(self) -> None:
-        """Listen by QUIC, too, from now on. p2pd starts anew for it.
+        """Also listen on QUIC, which restarts p2pd.
 
-        Not from the start: by QUIC p2pd takes twice the processor time, prefers it wherever it can, and notices only after 30 s
-        that a peer has died.
+        QUIC is off at first because p2pd prefers it wherever possible, uses twice the CPU time with
+        it, and takes 30 s to notice a dead peer.
         """
         more = quic_beside(self._options.listen)
         if more and self._process is not None:
@@ -290,7 +290,7 @@ class P2pdHost:
         return stream
 
     async def _dial_and_open(self, peer: PeerID, protocol: str) -> P2pdStream:
-        """Try again with the addresses we know: p2pd forgets them when it restarts, and after a while."""
+        """Retry with our stored addresses, since p2pd forgets them on restart and over time."""
         await self._wait_up(peer)
         await self._dialler.dial(peer, self._known.addresses(peer))
         try:
@@ -309,7 +309,7 @@ class P2pdHost:
                 await self._client.register_handler(protocol, self._options.streams_path)
 
     async def publish(self, topic: str, data: bytes) -> None:
-        """Publish on a topic. Like every notice it may be lost: also when p2pd stays away."""
+        """Publish on a topic, best effort. The message is also lost if p2pd stays down."""
         with trio.move_on_after(RESTART_WAIT_S):
             await self._up.wait()
         try:
@@ -347,7 +347,7 @@ class P2pdHost:
     async def _keep_running(
         self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Run p2pd for ever. A first start that fails is raised; later ones are tried again, with pauses."""
+        """Run p2pd forever. A failed first start raises; later failures are retried with backoff."""
         started, pause_s = False, BACKOFF_FIRST_S
         while True:
             began_s = trio.current_time()
@@ -377,7 +377,7 @@ class P2pdHost:
             pause_s = min(2 * pause_s, BACKOFF_MAX_S)
 
     def _listen_again_if_gone(self) -> None:
-        """Make the folder and our socket anew when somebody has tidied them away, as cleaners of /tmp do. Raises NodeError."""
+        """Recreate the directory and our socket if e.g. a /tmp cleaner removed them. Raises NodeError."""
         if self._options.streams_path.exists():
             return
         self._options.check()
@@ -415,7 +415,7 @@ class P2pdHost:
             self._up = trio.Event()
 
     async def _watch(self, process: P2pdProcess) -> int:
-        """Look after a p2pd that is up, until it ends; return its exit code."""
+        """Monitor a running p2pd until it exits, and return its exit code."""
         async with trio.open_nursery() as nursery:
             if self.restarts:
                 nursery.start_soon(self._restore)
@@ -425,7 +425,7 @@ class P2pdHost:
         return code
 
     async def _restore(self) -> None:
-        """After a restart: dial the peers we had, then tell those who share p2pd."""
+        """After a restart, redial our peers and then notify p2pd's other clients."""
         for hook in self._restart_hooks:
             await hook()
         limiter = trio.CapacityLimiter(REDIAL_AT_ONCE)
@@ -443,9 +443,9 @@ class P2pdHost:
                 log.debug("peer dialed again: peer=%s", peer)
 
     async def _refresh_regularly(self, process: P2pdProcess) -> None:
-        """Keep our addresses and the list of connected peers fresh: soon after a new peer, and now and then.
+        """Refresh our addresses and connected peers, periodically and soon after a peer connects.
 
-        A p2pd that does not answer any more, or whose sockets are gone, is killed, so that it is started again.
+        If p2pd stops responding or its sockets are gone, it is killed so that it restarts.
         """
         misses, pause_s = 0, REFRESH_FIRST_S
         paths = (self._options.control_path, self._options.streams_path)
@@ -470,7 +470,7 @@ class P2pdHost:
         process.kill()
 
     def _leave_relays(self) -> None:
-        """Have streams through others replaced once there is a direct connection; calls under way are answered."""
+        """Mark relayed streams outdated once a direct connection exists. In-flight calls finish."""
         direct = self._known.connected - self._known.relayed
         for stream in self._outbound_streams:
             stream.outdated |= stream.relayed and stream.peer in direct
@@ -480,10 +480,10 @@ class P2pdHost:
         self._notice(peer)
 
     def _notice(self, peer: PeerID) -> None:
-        """Learn soon how a new peer is connected.
+        """Schedule a refresh to learn how a new peer is connected.
 
-        After a restart we have to dial our peers, not they us: their p2pd, having failed once, would not try again for
-        5 seconds or more (the dial backoff of go-libp2p).
+        After a restart we must dial our peers: after one failure, their p2pd does not retry for 5 s
+        or more (go-libp2p's dial backoff).
         """
         if peer not in self._known.connected:
             self._look_again.set()

@@ -1,4 +1,4 @@
-"""Streams that peers open: p2pd makes one connection to our socket for each."""
+"""Inbound streams. p2pd makes one connection to our socket for each."""
 
 from __future__ import annotations
 
@@ -19,20 +19,17 @@ from murmura.protocols.ports import StreamClosedError, StreamHandler
 log = logging.getLogger(__name__)
 
 STREAMS_MAX: Final = 1024
-"""Open at once, over all protocols; the finer limits are swarm.calls.Guard's."""
+"""Concurrent streams over all protocols. swarm.calls.Guard enforces finer limits."""
 _INFO_S_MAX: Final = 5.0
 _ACCEPT_RETRY_S: Final = 0.1
 _NO_DESCRIPTORS: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
 class InboundStreams:
-    """Runs the handler of every stream that arrives at one listening socket, over any number of lives of p2pd."""
+    """Runs the handler of each stream that arrives at a listening socket, across p2pd restarts."""
 
     def __init__(self, listener: socket.socket, *, heard_from: Callable[[PeerID], None]) -> None:
-        """
-        Args:
-          heard_from: told who opened each stream.
-        """
+        """`heard_from` is called with the peer that opened each stream."""
         self._listener = listener
         self._heard_from = heard_from
         self.handlers: dict[str, StreamHandler] = {}
@@ -40,18 +37,18 @@ class InboundStreams:
         self.refused = 0
 
     def listen_on(self, listener: socket.socket) -> None:
-        """Take streams from this socket from now on: the path of the one before is gone."""
+        """Switch to this socket, because the previous one's path was removed."""
         self.close()
         self._listener = listener
 
     def close(self) -> None:
-        """Take no more streams."""
+        """Stop accepting streams."""
         if self._listener.fileno() >= 0:
             trio.lowlevel.notify_closing(self._listener.fileno())
             self._listener.close()
 
     async def accept(self, nursery: trio.Nursery) -> None:
-        """Take streams until closed; their handlers run in `nursery`."""
+        """Accept streams until closed, running their handlers in `nursery`."""
         while self._listener.fileno() >= 0:
             try:
                 sock, _ = self._listener.accept()

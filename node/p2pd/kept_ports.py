@@ -1,7 +1,7 @@
-"""The ports that this state folder's node once drew: invites, and what others remember of us, name them.
+"""Persists automatically chosen ports, because invites and peers' address books refer to them.
 
-Kept in the order in which they were drawn, and the first that is free is taken: when another program had a port for a
-day, the node is back at the old one the day after.
+Ports are stored in the order chosen and the first free one is used, so a node returns to its
+original port once another program has released it.
 """
 
 from __future__ import annotations
@@ -23,31 +23,28 @@ from murmura.protocols.frames import unpack_untrusted
 log = logging.getLogger(__name__)
 
 KEPT_MAX: Final = 16
-"""Four drawn ports for each of four ways to listen."""
+"""Four ports for each of four listen addresses."""
 
 
 class KeptPorts:
-    """Turns `any port` into the one that was drawn before."""
+    """Replaces port 0 with a previously chosen port."""
 
     def __init__(self, path: Path, *, check_free: Callable[[str], None] = check_can_listen) -> None:
-        """
-        Args:
-          check_free: raises NodeError when an address cannot be listened on now.
-        """
+        """`check_free` raises NodeError if an address cannot be bound now."""
         self._path = path
         self._check_free = check_free
         self._kept = _read(path)
 
     def wished(self, listen: Sequence[str]) -> list[str]:
-        """Return the addresses to listen on: with a port of before where any would do, and that one is free."""
+        """Return the listen addresses, with port 0 replaced by a stored port if one is free."""
         return [self._before(address) or address for address in listen]
 
     def keep(self, listen: Sequence[str], actual: Sequence[str]) -> None:
-        """Note what was drawn.
+        """Store the chosen ports.
 
         Args:
-          listen: as the person has asked for it; an address with a port of its own needs no memory.
-          actual: the same, with the ports that it became.
+          listen: the configured addresses. Those with a fixed port are not stored.
+          actual: the same addresses with their actual ports.
         """
         drawn = [now for asked, now in zip(listen, actual, strict=True) if asked != now]
         if not set(drawn) <= set(self._kept):
@@ -72,7 +69,7 @@ class KeptPorts:
 
 
 def _read(path: Path) -> list[str]:
-    """Return what was kept; a damaged file costs only the memory."""
+    """Load the stored ports. A corrupt file only loses them."""
     try:
         data = unpack_untrusted(path.read_bytes())
     except (OSError, RemoteProtocolError):

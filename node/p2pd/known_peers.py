@@ -1,4 +1,4 @@
-"""Where peers were last reached. p2pd forgets when it restarts; this does not."""
+"""The peers' last known addresses, which unlike p2pd's own survive its restarts."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ ADDRESSES_MAX: Final = 8
 
 
 class KnownPeers:
-    """Addresses by peer, the ones heard of last, and who was connected when we last looked."""
+    """The addresses of the most recently seen peers, and the peers connected at the last refresh."""
 
     def __init__(self) -> None:
         self._addresses: dict[PeerID, tuple[str, ...]] = {}  # in order of the last mention
         self.connected: frozenset[PeerID] = frozenset()
         self.relayed: frozenset[PeerID] = frozenset()
-        """Of these, whom a third peer connects us to."""
+        """The connected peers that are relayed."""
         self._last_relayed: set[PeerID] = set()
 
     def remember(self, peer: PeerID, addresses: Iterable[str]) -> None:
-        """Put `addresses` in front of what is known of a peer."""
+        """Prepend `addresses` to a peer's known addresses."""
         merged = dict.fromkeys([*addresses, *self._addresses.pop(peer, ())])
         self._addresses[peer] = tuple(merged)[:ADDRESSES_MAX]
         if len(self._addresses) > PEERS_MAX:
             del self._addresses[next(iter(self._addresses))]
 
     def saw_connected(self, peers: Mapping[PeerID, Iterable[str]]) -> None:
-        """Note who is connected now, and by which addresses. A way through others is chosen anew each time."""
+        """Record the connected peers and their addresses. Relay routes are chosen afresh each time."""
         for peer, addresses in peers.items():
             self.remember(peer, (address for address in addresses if not is_relayed(address)))
         self.connected = frozenset(itertools.islice(peers, PEERS_MAX))

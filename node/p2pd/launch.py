@@ -1,9 +1,9 @@
-"""Become another program that dies with the process that started it: `python -I -S launch.py PARENT_PID PROGRAM ARG...`
+"""Exec a program that dies with its parent: `python -I -S launch.py PARENT_PID PROGRAM ARG...`
 
-The kernel sends SIGKILL when the *thread* that started this process ends, so start it from a thread that lives as long
-as the daemon. Run as a script, by path, so that nothing but the standard library's `ctypes` is imported: 20 ms.
-It runs in a process group of its own, so this is what ties it to the daemon, not the terminal.
-A preexec_fn would do the same inside the daemon, but it forks a process with hundreds of megabytes and many threads.
+The kernel sends SIGKILL when the parent *thread* exits, so start this from a thread that lives as
+long as the daemon. It is run by path, so that it imports only `ctypes` (20 ms). It has its own
+process group, so only this signal ties it to the daemon, not the terminal. A preexec_fn would do
+the same, but would fork a process with hundreds of megabytes and many threads.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One p2pd process from start to end. Starting it again after it died is node.p2pd.host's work."""
+"""Runs a single p2pd process. node.p2pd.host handles restarts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 
 _LAUNCHER: Final = Path(__file__).with_name("launch.py")
 _STOP_S_MAX: Final = 2.0
-"""p2pd ends in milliseconds when asked; then it is killed."""
+"""Grace period before p2pd is killed. It normally exits in milliseconds."""
 _POLL_S: Final = 0.02
 _LINES_KEPT: Final = 30
 _LINE_BYTES_MAX: Final = 8192
@@ -37,17 +37,17 @@ _LINES_PER_MINUTE_MAX: Final = 60
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class P2pdOptions:
-    """How this node is present in the network."""
+    """The node's network configuration."""
 
     identity_path: Path
     """See node.host.identity; p2pd reads the file itself."""
     runtime_dir: Path
-    """Holds the two sockets. Made 0700; its path must be short: a unix socket's is at most 107 bytes."""
+    """Holds the two sockets; created 0700. Keep it short: a socket path has at most 107 bytes."""
     listen: Sequence[str] = ("/ip4/0.0.0.0/tcp/0",)
     announce: Sequence[str] = ()
-    """What others are told instead of the addresses p2pd sees itself; for port forwarding."""
+    """Addresses announced instead of those that p2pd detects, for port forwarding."""
     metrics_listen: str = ""
-    """`host:port` where p2pd serves its metrics, and its profiler; empty: nowhere."""
+    """`host:port` for p2pd's metrics and profiler; empty disables them."""
     relay: bool = True
     """Reach others, and be reached, through relays."""
     relay_service: bool = False
@@ -60,9 +60,9 @@ class P2pdOptions:
     """Ask the router for a port (UPnP, NAT-PMP)."""
     connections_low: int = 256
     connections_high: int = 512
-    """Above high, p2pd closes the least useful connections down to low."""
+    """Above this, p2pd closes the least useful connections down to the low watermark."""
     start_s_max: float = 60.0
-    """A loaded machine may take long to start a process; it is observed, not waited for."""
+    """An upper bound for loaded machines. Readiness is detected as soon as it occurs."""
 
     @property
     def control_path(self) -> Path:
@@ -73,7 +73,7 @@ class P2pdOptions:
         return self.runtime_dir / "streams.sock"
 
     def check(self) -> None:
-        """Check folder and paths, before anything is started. Raises NodeError with what to do."""
+        """Validate the directory and paths before starting. Raises NodeError with a hint."""
         make_private_dir(self.runtime_dir, "--runtime-dir")
         longest = os.fsencode(self.streams_path.absolute())
         if len(longest) > SOCKET_PATH_BYTES_MAX:
@@ -85,7 +85,7 @@ class P2pdOptions:
 
 
 class P2pdStartError(NodeError):
-    """p2pd did not come up; the message has its last lines."""
+    """p2pd failed to start. The message includes its last log lines."""
 
     retryable = True
 
@@ -111,7 +111,7 @@ class P2pdProcess:
         return code
 
     def last_lines(self) -> str:
-        """Return what it said last, escaped."""
+        """Return the last log lines, escaped."""
         return " | ".join(list(self._lines)[-5:]) or "no output"
 
     async def wait_ready(self, client: ControlClient, start_s_max: float) -> PeerID:
@@ -129,7 +129,7 @@ class P2pdProcess:
         raise P2pdStartError(f"p2pd did not answer within {start_s_max:g} s: {self.last_lines()}")
 
     async def read_log(self) -> None:
-        """Turn what p2pd writes into our log lines, until it ends."""
+        """Forward p2pd's output to our log until it exits."""
         assert self._child.stdout is not None
         pipe = trio.lowlevel.FdStream(os.dup(self._child.stdout.fileno()))
         pending = b""
@@ -155,7 +155,7 @@ class P2pdProcess:
         self._child.kill()
 
     async def stop(self) -> None:
-        """Ask it to end, then kill it. Not cancellable: nothing may be left behind."""
+        """Terminate p2pd, then kill it. Shielded from cancellation, so that no process leaks."""
         with trio.CancelScope(shield=True):
             if self._child.poll() is None:
                 self._child.send_signal(signal.SIGTERM)
@@ -171,12 +171,12 @@ class P2pdProcess:
 
 @asynccontextmanager
 async def running_p2pd(options: P2pdOptions, nursery: trio.Nursery) -> AsyncIterator[P2pdProcess]:
-    """Start p2pd, yield it at once (see `wait_ready`), and end it with the block.
+    """Start p2pd, yield it immediately (see `wait_ready`), and stop it when the block ends.
 
     Args:
-      nursery: reads what it writes, until it has ended.
+      nursery: runs the task that reads p2pd's output until it exits.
     Raises:
-      NodeError: a port is taken, or p2pd is not installed or cannot be started.
+      NodeError: a port is in use, or p2pd is missing or fails to start.
     """
     for address in options.listen:
         check_can_listen(address)
@@ -243,7 +243,7 @@ def _arguments(options: P2pdOptions) -> list[str]:
 
 
 class _LogBudget:
-    """At most so many lines a minute: peers can make p2pd talk."""
+    """Limits the log lines per minute, since peers can make p2pd log."""
 
     def __init__(self) -> None:
         self._minute = -1

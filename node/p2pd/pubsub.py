@@ -17,12 +17,12 @@ log = logging.getLogger(__name__)
 
 NOTICES_MAX: Final = 64
 BYTES_MAX: Final = 8 << 20
-"""Kept for a reader that is late: the newest that fit both bounds."""
+"""Buffer limit for a slow reader, which gets the newest messages that fit both limits."""
 _RETRY_S: Final = 0.2
 
 
 class Inbox:
-    """Notices of one subscription that its reader has not taken yet."""
+    """The unread messages of one subscription."""
 
     def __init__(self) -> None:
         self._notices: deque[Notice] = deque()
@@ -32,7 +32,7 @@ class Inbox:
         self.subscribed = trio.Event()
 
     def put(self, notice: Notice) -> None:
-        """Add one, dropping the oldest where there is no room."""
+        """Add a message, dropping the oldest if the inbox is full."""
         self._notices.append(notice)
         self._byte_count += len(notice.data)
         while len(self._notices) > NOTICES_MAX or (
@@ -43,7 +43,7 @@ class Inbox:
         self._arrived.unpark_all()
 
     async def read(self) -> AsyncGenerator[Notice, None]:
-        """Yield notices as they come, for ever."""
+        """Yield messages as they arrive, forever."""
         while True:
             await trio.lowlevel.checkpoint()
             while not self._notices:
@@ -64,8 +64,8 @@ async def listen_to_topic(
     """Fill `inbox` until `scope` is cancelled; its `subscribed` is set once p2pd has confirmed.
 
     Args:
-      up: returns the event that is set while p2pd answers.
-      own_id: what we published ourselves is left out.
+      up: returns the event that is set while p2pd is up.
+      own_id: our own messages are skipped.
     """
     with scope:
         while True:

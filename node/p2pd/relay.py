@@ -1,7 +1,7 @@
-"""Carry connections between members that cannot dial each other: the relay's side of libp2p's circuit relay v2.
+"""The relay side of libp2p's circuit relay v2, for members that cannot dial each other.
 
-It answers in the place of p2pd's own relay, which serves anybody and ends a connection after 128 KiB. What is carried is
-encrypted between the two ends; the relay sees who speaks with whom, and how much.
+It replaces p2pd's own relay, which serves anyone and closes a connection after 128 KiB. Traffic is
+end-to-end encrypted; the relay sees only the endpoints and the volume.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from murmura.swarm.calls.rates import TokenBucket
 log = logging.getLogger(__name__)
 
 ASK_S: Final = 10.0
-"""For the wanted peer to take the circuit; it is connected already."""
+"""Time for the target, which is already connected, to accept the circuit."""
 PIECE_BYTES: Final = 256 * 1024
-"""Held of each direction of a circuit: what one may cost in memory."""
+"""Buffer size per direction, which bounds a circuit's memory."""
 
 _STATUS_OF: Final = {
     Verdict.NOT_FOR_YOU: Status.PERMISSION_DENIED,
@@ -45,7 +45,7 @@ _STATUS_OF: Final = {
 
 
 class Relay:
-    """Relays for members of this node's run, inside the volunteer's limits."""
+    """Relays for members of this node's run, within the operator's limits."""
 
     def __init__(
         self,
@@ -57,12 +57,11 @@ class Relay:
         relays: bool = True,
         limits: RelayLimits | None = None,
     ) -> None:
-        """
-        Args:
-          direct_peers: to whom this node has a connection of its own; a circuit through two relays helps nobody.
-          guard: knows who has shown that it is in the run.
-          rates: of the whole node, so that what is relayed counts like its own traffic.
-          relays: False refuses everybody. p2pd's own relay would serve them if nobody answered.
+        """Args:
+        direct_peers: the directly connected peers. Circuits through two relays are useless.
+        guard: knows which peers have proven their membership.
+        rates: the node-wide limits, which relayed traffic counts against.
+        relays: False rejects all requests. Without a handler, p2pd's own relay would serve them.
         """
         self._host = host
         self._direct_peers = direct_peers
@@ -72,7 +71,7 @@ class Relay:
         self._circuits = Circuits(self._limits, relays=relays)
         self._relays = relays
         self._budgets: dict[PeerID, TokenBucket] = {}
-        """Of the peers that have a circuit open."""
+        """For each peer with an open circuit."""
         self._bytes = 0
         self._refused = 0
 
@@ -88,7 +87,7 @@ class Relay:
         }
 
     async def _serve(self, source: Stream) -> None:
-        """Handle one request for a circuit, and carry what is sent over it until one end hangs up."""
+        """Handle a circuit request, and forward its traffic until one end closes."""
         # Until it is known who asks, the stream takes a stranger's place; a circuit is counted by itself.
         admission = self._guard.admit_stream(source.peer, source.origin)
         if admission is None:
@@ -108,7 +107,7 @@ class Relay:
                     self._budgets.pop(end, None)
 
     async def _wanted(self, source: Stream) -> PeerID | None:
-        """Read a request; return to whom it is to be carried, a circuit that is counted by now, or None once refused."""
+        """Read a request. Return its target, with the circuit now counted, or None if refused."""
         with trio.move_on_after(self._guard.limits.stranger_s_max):
             try:
                 target = wanted_peer_untrusted(await read_message(source))
@@ -146,7 +145,7 @@ class Relay:
                 await sink.aclose()
 
     async def _ask_target(self, source: PeerID, target: PeerID) -> Stream | None:
-        """Tell the wanted peer who is there; None when it does not want the circuit or has gone."""
+        """Ask the target to accept the circuit; None if it declines or has disconnected."""
         stream: Stream | None = None
         agreed = False
         try:
@@ -163,7 +162,7 @@ class Relay:
         return stream if agreed else None
 
     async def _carry(self, source: Stream, sink: Stream, both: trio.CancelScope) -> None:
-        """Carry one direction. It is charged to who sends, and to the volunteer's limits in both directions."""
+        """Forward one direction, charging the sender and the node's upload and download limits."""
         budget = self._budgets.setdefault(
             source.peer, TokenBucket(self._limits.bytes_per_s_per_peer)
         )

@@ -1,7 +1,7 @@
-"""Unix sockets at speed: every libp2p stream is one of them.
+"""Fast Unix sockets, one per libp2p stream.
 
-trio's own SocketStream goes through the event loop once per system call. Here a call that can proceed does, and the
-loop gets a turn when it cannot, or after `TURN_BYTES`.
+trio's SocketStream yields to the event loop on every system call. These yield only when a call
+would block, or after `TURN_BYTES`.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Buffer, StreamClosedError
 
 TURN_BYTES: Final = 1 << 20
-"""Moved without letting other tasks run: 0.2 to 0.5 ms."""
+"""Bytes transferred without yielding to other tasks: 0.2 to 0.5 ms."""
 
 SEND_BUFFER_BYTES: Final = 1 << 20
-"""Asked of the kernel, which grants at most net.core.wmem_max; more of it means fewer wake-ups per megabyte."""
+"""Requested size, capped by net.core.wmem_max. A larger buffer means fewer wake-ups."""
 
 _BACKLOG_RETRY_S: Final = 0.01
 
@@ -89,7 +89,7 @@ class UnixStream:
         return True
 
     def detach(self) -> socket.socket:
-        """Return the socket, to be wrapped anew; this object is of no use any more."""
+        """Return the socket for rewrapping. This object becomes unusable."""
         return self._sock
 
     async def aclose(self) -> None:
@@ -122,7 +122,7 @@ class P2pdStream(UnixStream):
         self._origin = origin
         self._relayed = relayed
         self.outdated = False
-        """There is a better connection by now: whoever keeps this stream for its next request is to open another one."""
+        """A better connection exists, so callers should open a new stream for the next request."""
 
     def readable(self) -> bool:
         return self.outdated or super().readable()
@@ -172,7 +172,7 @@ def listen(path: Path) -> socket.socket:
 
 
 async def _take_turns(moved: int) -> int:
-    """Let other tasks run once enough has been moved; return what counts for the next turn."""
+    """Yield to other tasks after enough bytes, and return the count towards the next yield."""
     if moved < TURN_BYTES:
         return moved
     await trio.lowlevel.checkpoint()

@@ -1,4 +1,4 @@
-"""The entry point of the dht process."""
+"""The entry point of the DHT process."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 async def _wait_until_p2pd_is_gone(p2pd: Path) -> None:
-    """Hold one silent connection to p2pd. hivemind does not notice that p2pd died; this does, at once."""
+    """Hold an idle connection to p2pd to detect its exit immediately, which hivemind does not."""
     reader, writer = await asyncio.open_unix_connection(str(p2pd))
     try:
         await reader.read(1)

@@ -1,4 +1,4 @@
-"""How much work one peer may make the dht process do. Pure: the caller passes the time."""
+"""Per-peer rate limits for the DHT process. Pure: the caller passes the time."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import OrderedDict
 from typing import Final
 
 PEERS_MAX: Final = 4096
-"""Peers remembered. An attacker with more identities than this makes us forget the oldest, who then have a full one."""
+"""Peers tracked. An attacker with more identities evicts the oldest, whose buckets then refill."""
 
 
 class Allowance:

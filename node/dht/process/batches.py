@@ -1,4 +1,4 @@
-"""How much goes into one message of the DHT: transport and peers refuse what is larger, and with it all that is in it. Pure."""
+"""Keeps DHT messages within the size above which the transport and peers reject them whole. Pure."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Final, TypeVar
 Item = TypeVar("Item")
 
 MESSAGE_BYTES_MAX: Final = 2 << 20
-"""Of records. The transport takes 4 MiB in all, neighbours' names and framing among them."""
+"""Record bytes per message. The transport allows 4 MiB, including neighbour IDs and framing."""
 
 
 def batches(
     sizes: Sequence[int], *, count_max: int, bytes_max: int = MESSAGE_BYTES_MAX
 ) -> Iterator[range]:
-    """Cut a row of things into runs that fit a message each; one that is too large by itself goes alone."""
+    """Split items into batches that each fit a message. An oversized item gets its own batch."""
     begin = size = 0
     for index, each in enumerate(sizes):
         if index > begin and (index - begin >= count_max or size + each > bytes_max):
@@ -29,9 +29,9 @@ def batches(
 def as_many_as_fit(
     items: Sequence[Item], sizes: Sequence[int], *, bytes_max: int, rng: random.Random
 ) -> Sequence[Item]:
-    """Return all, or, where they are too large together, some drawn at random.
+    """Return all items, or a random sample if they do not fit together.
 
-    Whoever asks unites what several nodes answer, and what they answer over time: so nobody is left out for good.
+    Readers merge responses across nodes and over time, so no item is omitted permanently.
     """
     if sum(sizes) <= bytes_max:
         return items

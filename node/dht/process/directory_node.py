@@ -1,4 +1,4 @@
-"""Answers the daemon's questions with one DHT node."""
+"""Serves the daemon's requests with one DHT node."""
 
 from __future__ import annotations
 
@@ -51,8 +51,6 @@ REPLICAS: Final = 5
 
 
 class DirectoryNode:
-    """Answers the daemon's questions with one DHT node."""
-
     def __init__(self, dht: Any, us: HivemindPeerID, checker: RecordChecker) -> None:
         self._dht = dht
         self._us = us
@@ -60,7 +58,7 @@ class DirectoryNode:
         self._protocol: DirectoryProtocol = dht.protocol
         self._searches: dict[Any, list[Search]] = {}
         self._first_ones: dict[bytes, Search] = {}
-        """By digest: searches begun by `LookUpFirst` that are not over."""
+        """Unfinished `LookUpFirst` searches, by digest."""
         self._protocol.searches = self._searches
         self._protocol.storage = StoredDictionaries(checker.store)
 
@@ -170,7 +168,7 @@ class DirectoryNode:
         )
 
     def _search(self, digest: bytes) -> Search:
-        """Begin to ask the peers nearest to a key."""
+        """Start querying the peers nearest to a key."""
         search = Search(self._checker.store.find(digest, get_dht_time()))
         search.task = asyncio.create_task(self._ask_nearest(DHTID.from_bytes(digest), search))
         return search

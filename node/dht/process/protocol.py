@@ -1,12 +1,12 @@
-"""hivemind's DHT protocol, believing only what can be checked.
+"""hivemind's DHT protocol, hardened to accept only verifiable data.
 
-What hivemind leaves open and `DirectoryProtocol` closes:
-- A newer expiry always wins, so the storing node checks every record: signed by the PeerID its sub-key names, for
-  this key, within the horizon. Values without a sub-key do not exist here.
-- Nobody checks that a DHT id belongs to a peer. Here it is the hash of the PeerID, and peers that claim another
-  one, for themselves or for a neighbour, are not believed: ids cannot be chosen to surround a key.
-- One bad entry makes it drop a whole answer, and storage has no bound. Entries are checked one by one, and
-  `RecordStore` says how much is kept for whom.
+`DirectoryProtocol` closes these gaps in hivemind:
+- A newer expiry always wins. Here the storing node checks that each record is signed by the PeerID
+  in its sub-key, is for this key, and expires within the horizon. Values need a sub-key.
+- DHT IDs are not tied to peers. Here an ID is the hash of the PeerID, and other IDs claimed for a
+  peer or its neighbours are rejected, so an attacker cannot choose IDs to surround a key.
+- One bad entry discards a whole response, and storage is unbounded. Here entries are checked
+  individually, and `RecordStore` enforces quotas.
 """
 
 from __future__ import annotations
@@ -47,24 +47,24 @@ log = logging.getLogger(__name__)
 
 RPC_TIMEOUT_S: Final = 3.0
 RECORDS_PER_STORE_MAX: Final = 256
-"""In one request. Who has more keys than that asks again with the rest."""
+"""Records per request. A peer with more sends further requests."""
 ENTRY_BYTES: Final = 64
-"""What a record costs in a message besides itself: its sub-key, its expiry and their framing."""
+"""Per-record message overhead: the sub-key, the expiry and their framing."""
 FORGED_PER_ANSWER_MAX: Final = 8
-"""Checking a signature costs 0.14 ms. Honest nodes store nothing forged, so the rest of such an answer is dropped."""
+"""After this many forgeries (0.14 ms each) the response is dropped: honest nodes store none."""
 
 RECORDS_PER_SECOND: Final = 64.0
-"""That one peer may have us check in the long run: 1 % of a core. An honest node renews some ten records a minute."""
+"""Sustained verification rate per peer: 1% of a core. An honest node renews ~10 records a minute."""
 RECORDS_AT_ONCE: Final = 4096.0
-"""A neighbour that hands over its keys to us, a newcomer, sends a few thousand."""
+"""The burst size. A neighbour hands a few thousand records to a joining peer."""
 BYTES_PER_RECORD: Final = 256
-"""Of a value that is to be decoded: decoding so many costs no more than checking one record does."""
+"""Decoding this many bytes of a value costs no more than verifying one record."""
 REQUEST_COST: Final = 0.25
-"""Of a request as such, in records: 0.3 ms here and in p2pd."""
+"""The fixed cost of a request, in records: 0.3 ms here and in p2pd."""
 
 
 class RecordChecker(RecordValidatorBase):  # type: ignore[misc]  # hivemind ships no types
-    """Opens records on behalf of the storing node and of the reader, and counts what each refused."""
+    """Verifies records for both stores and reads, and counts the rejections of each."""
 
     def __init__(self, limits: StoreLimits) -> None:
         self.store = RecordStore(limits)
@@ -86,19 +86,19 @@ class RecordChecker(RecordValidatorBase):  # type: ignore[misc]  # hivemind ship
         return statement
 
     def validate(self, record: DHTRecord) -> bool:
-        """Refuse what hivemind would take without a sub-key. Records with one do not come this way."""
+        """Reject values without a sub-key. Records that have one bypass this method."""
         self.refused_reads[Refusal.MALFORMED] += 1
         return False
 
 
 class StoredDictionaries:
-    """The record store in the form in which hivemind answers finds and hands keys over to new neighbours."""
+    """Adapts the record store for hivemind's find responses and key handover to new neighbours."""
 
     def __init__(self, store: RecordStore) -> None:
         self._store = store
         self._rng = random.Random()
         self.bytes_per_key = MESSAGE_BYTES_MAX
-        """What one answer may hold under each of its keys."""
+        """The size limit per key in one response."""
 
     def get(self, key_id: Any) -> Any:
         """Return a fresh dictionary of the live records under the key, as many as fit the answer, or None."""
@@ -117,11 +117,11 @@ class StoredDictionaries:
 
 
 class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no types
-    """hivemind's DHT protocol under our own name, believing only what can be checked."""
+    """hivemind's DHT protocol under our own name, accepting only verifiable data."""
 
     record_validator: RecordChecker
     searches: Mapping[Any, Sequence[Search]]
-    """Searches in progress: for each key, who wants what is found."""
+    """The searches in progress, by key."""
 
     @classmethod
     def _get_handle_name(cls, namespace: str | None, method_name: str) -> str:
@@ -130,14 +130,14 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
     async def update_routing_table(
         self, node_id: Any, peer_id: HivemindPeerID, responded: bool = True
     ) -> None:
-        """Take a peer into the routing table, or drop it, unless it claims an id that is not its own."""
+        """Add a peer to the routing table or remove it, unless it claims a false ID."""
         if node_id is None or node_id == dht_id(peer_id):
             await super().update_routing_table(node_id, peer_id, responded=responded)
 
     async def rpc_ping(
         self, request: dht_pb2.PingRequest, context: P2PContext
     ) -> dht_pb2.PingResponse:
-        """Say who and when we are. Never raises: hivemind also calls it in tasks that nobody waits for."""
+        """Return our ID and time. Never raises, as hivemind also calls it in unawaited tasks."""
         if not self._may_ask(context, REQUEST_COST):
             return dht_pb2.PingResponse(peer=self.node_info, dht_time=get_dht_time())
         return await super().rpc_ping(request, context)
@@ -145,7 +145,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
     async def rpc_find(
         self, request: dht_pb2.FindRequest, context: P2PContext
     ) -> dht_pb2.FindResponse:
-        """Say what we hold under the keys, and who is nearer to them. Costs the asker what it makes us send."""
+        """Return our records and nearer peers for the keys, charging the caller for the response."""
         held = sum(self.record_validator.store.count(key) for key in request.keys)
         if not self._may_ask(context, REQUEST_COST * (1 + len(request.keys) + held)):
             raise RuntimeError("too many requests")  # hivemind tells the asker
@@ -160,7 +160,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
     async def rpc_store(
         self, request: dht_pb2.StoreRequest, context: P2PContext
     ) -> dht_pb2.StoreResponse:
-        """Store what passes every check; for each record say whether it did."""
+        """Store the records that pass all checks, and report the result for each."""
         if request.peer:
             greeting = dht_pb2.PingRequest(peer=request.peer)
             asyncio.create_task(self.rpc_ping(greeting, context))  # noqa: RUF006 - hivemind's own way to meet peers
@@ -186,7 +186,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
         subkeys: Sequence[Any] | None = None,
         in_cache: Any = None,
     ) -> list[bool]:
-        """Ask a peer to store records, in as many requests as they need. One that does not answer is not asked further."""
+        """Ask a peer to store records, in as many requests as needed. Stops if it does not respond."""
         stored: list[bool] = []
         for run in batches([_size(value) for value in values], count_max=RECORDS_PER_STORE_MAX):
             part = slice(run.start, run.stop)
@@ -242,7 +242,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
         return checker.store.offer(digest, statement, raw, get_dht_time())
 
     def _validate_dictionary(self, key_bytes: bytes, dictionary: Any) -> bool:
-        """Leave the entries to `call_find`, which checks them one by one and only for keys somebody waits for."""
+        """Defer to `call_find`, which checks entries individually and only for awaited keys."""
         return True
 
     async def call_find(self, peer: HivemindPeerID, keys: Collection[Any]) -> Any:
@@ -265,7 +265,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
         }
 
     def _read_untrusted(self, digest: bytes, dictionary: Any) -> list[StoredRecord]:
-        """Open the records a peer gave us; the first few bad ones are counted, then the rest is dropped."""
+        """Verify a peer's records. After the first few invalid ones, the rest are dropped."""
         checker = self.record_validator
         records: list[StoredRecord] = []
         forged = 0
@@ -286,7 +286,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
         return records
 
     async def greet(self, peer: HivemindPeerID) -> Greeting:
-        """Meet a peer: both enter each other's routing table, and we learn its clock and whether it can reach us."""
+        """Exchange routing table entries with a peer; learn its clock and whether it can reach us."""
         request = dht_pb2.PingRequest(peer=self.node_info, validate=True)
         asked_s = get_dht_time()
         try:
@@ -305,7 +305,7 @@ class DirectoryProtocol(DHTProtocol):  # type: ignore[misc]  # hivemind ships no
 
 
 def dht_id(peer: HivemindPeerID) -> Any:
-    """Return where a peer stands in the DHT: the hash of its PeerID, so that nobody chooses."""
+    """Return a peer's DHT ID: the hash of its PeerID, so that it cannot be chosen."""
     return DHTID.generate(source=peer.to_bytes())
 
 

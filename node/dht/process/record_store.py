@@ -1,9 +1,8 @@
-"""What a node stores for the others, and how much room it gives to whom.
+"""The records that a node stores for its peers, with quotas. Pure: the caller passes the time.
 
-PeerIDs are free, so without bounds one stranger fills our memory. hivemind's own storage has none, keeps one heap
-entry for every store it was ever asked for, and lets a refused old record shorten the life of the newer one it
-lost against; so the records live here and hivemind reads them through `node.dht.process`. Pure: the caller passes
-the time.
+PeerIDs are free, so without limits one attacker could exhaust our memory. hivemind's storage is
+unbounded, keeps a heap entry for every store request, and lets a rejected old record shorten the
+TTL of the newer one. Records therefore live here; hivemind reads them through `node.dht.process`.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from murmura.protocols.records import Refusal, Statement
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreLimits:
-    """Bounds of what others may store here."""
+    """Limits on what peers may store here."""
 
     total_bytes_max: int = 64 * 1024 * 1024
     """Out of the 500 MB an idle node may take; records of ten thousand honest peers need about 20 MB."""
@@ -29,7 +28,7 @@ class StoreLimits:
 
 @dataclass(frozen=True, slots=True)
 class StoredRecord:
-    """A checked statement and the bytes it came in, which are what readers get."""
+    """A verified statement and its original bytes, which readers receive."""
 
     statement: Statement
     raw: bytes
@@ -38,7 +37,7 @@ class StoredRecord:
 class RecordStore:
     """Live records by key digest and owner.
 
-    What an owner replaces by something no larger is always admitted: a full node must not lose the honest.
+    A replacement that is no larger is always admitted, so a full store keeps honest owners.
     """
 
     def __init__(self, limits: StoreLimits) -> None:
@@ -59,7 +58,7 @@ class RecordStore:
     def offer(
         self, digest: bytes, statement: Statement, raw: bytes, now_s: float
     ) -> Refusal | None:
-        """Store a checked record, or say why not. None also for the very record that is held already."""
+        """Store a verified record, or return why not. Also returns None for an exact duplicate."""
         self.forget_expired(now_s)
         held = self._records.get(digest, {}).get(statement.owner)
         if held is not None and not statement.supersedes(held.statement):
@@ -77,7 +76,7 @@ class RecordStore:
         return None
 
     def find(self, digest: bytes, now_s: float) -> Sequence[StoredRecord]:
-        """Return the live records under a key, those that say an owner left included, in any order."""
+        """Return the live records under a key, including tombstones, in any order."""
         self.forget_expired(now_s)
         return tuple(self._records.get(digest, {}).values())
 

@@ -1,4 +1,4 @@
-"""One search of the directory, and what the peers asked hold under its key."""
+"""A single DHT search and its results."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from murmura.protocols.ids import PeerID
 
 
 class Search:
-    """What the peers that are asked during one search hold under its key."""
+    """Collects the records that the queried peers hold under one key."""
 
     task: asyncio.Task[None]
-    """Ends when all of them have been asked."""
+    """Finishes when all peers have been queried."""
 
     def __init__(self, held_here: Collection[StoredRecord]) -> None:
         self._collected: dict[bytes, StoredRecord] = {}
         self.something = asyncio.Event()
-        """Somebody holds something."""
+        """Set once any record is found."""
         self.take(held_here)
 
     def take(self, records: Collection[StoredRecord]) -> None:
-        """Keep the newest word of each owner, of at most RECORDS_MAX owners."""
+        """Keep each owner's newest record, for at most RECORDS_MAX owners."""
         for record in records:
             owner = bytes(record.statement.owner)
             known = self._collected.get(owner)

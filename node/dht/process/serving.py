@@ -1,4 +1,4 @@
-"""The dht process's end of the control socket: read questions, answer each in its own task. asyncio, no hivemind."""
+"""The DHT process's end of the control socket, with a task per request. asyncio, no hivemind."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Answerer: TypeAlias = Callable[[Question], Awaitable[Answer]]
 
 
 async def serve(control: socket.socket, answer: Answerer) -> None:
-    """Answer the daemon's questions until it hangs up, which is how it says that it is gone or done with us."""
+    """Serve the daemon's requests until it disconnects, which is the signal to exit."""
     reader, writer = await asyncio.open_unix_connection(sock=control)
     async with asyncio.TaskGroup() as tasks:
         while True:
@@ -40,7 +40,7 @@ async def serve(control: socket.socket, answer: Answerer) -> None:
 async def _answer(
     number: int, question: Question, answer: Answerer, writer: asyncio.StreamWriter
 ) -> None:
-    """Answer one question. A failure is said to the daemon, which decides what to do about it."""
+    """Serve one request. Failures are reported to the daemon, which handles them."""
     reply: Answer | Failed
     try:
         reply = await answer(question)
