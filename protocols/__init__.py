@@ -1,4 +1,4 @@
-"""What peers say and what they decide. Pure: no clock, no IO, no tensors, no randomness of its own."""
+"""Wire messages and decision logic. Pure: no clock, I/O, tensors or randomness of its own."""
 
 from murmura.protocols.earlier_names import redirect
 

@@ -1,6 +1,6 @@
-"""Whether a text is an address that a node could listen on or dial: a multiaddr, checked piece by piece.
+"""Validation of the multiaddrs that a node listens on or dials.
 
-The command line looks at every address that a person gives, before anything starts; so nothing is loaded for it.
+The CLI checks every user-supplied address before startup, so this module has no heavy imports.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ _HOMES: Final = tuple(
         "::/127", "fc00::/7", "fe80::/10",
     )
 )  # fmt: skip
-"""Many have these addresses, each behind a router or on one machine: RFC 1918, 4193, 6598 and link-local ones."""
+"""Non-public ranges, behind a NAT or on one machine: RFC 1918, 4193, 6598 and link-local."""
 _LABEL: Final = frozenset(string.ascii_letters + string.digits + "-_.")
 _SERVED: Final = ("tcp", "tcp/ws", "udp/quic-v1", "udp/quic-v1/webtransport")
-"""What p2pd listens by, without the port. Of others it says nothing as long as one address is good."""
+"""The transports that p2pd listens on. It silently ignores others as long as one address is valid."""
 
 
 def address_problem(text: str) -> str | None:
-    """Say what is wrong with a multiaddr such as /ip4/0.0.0.0/tcp/4001; None when nothing is."""
+    """Return why a multiaddr such as /ip4/0.0.0.0/tcp/4001 is invalid, or None."""
     if not text.startswith("/") or len(text.encode("utf-8", "replace")) > ADDRESS_BYTES_MAX:
         return "an address is a multiaddr like /ip4/203.0.113.7/tcp/4001"
     if not text.isprintable() or not text.isascii() or " " in text:
@@ -56,7 +56,7 @@ def address_problem(text: str) -> str | None:
 
 
 def listen_problem(address: str) -> str | None:
-    """Say why a node cannot listen on this multiaddr, whatever the machine; None when it can."""
+    """Return why no node could listen on this multiaddr, or None."""
     if (problem := address_problem(address)) is not None:
         return problem
     kind = _transport_of(address)
@@ -64,14 +64,14 @@ def listen_problem(address: str) -> str | None:
 
 
 def announce_problem(address: str) -> str | None:
-    """Say why others cannot be told this multiaddr; None when they can."""
+    """Return why this multiaddr cannot be announced to peers, or None."""
     if (problem := address_problem(address)) is not None:
         return problem
     return "port 0 cannot be dialled: give the open port" if port_of(address) == 0 else None
 
 
 def port_of(address: str) -> int | None:
-    """Return the port of a good multiaddr."""
+    """Return the port of a valid multiaddr."""
     parts = address.split("/")
     at = _transport_at(parts)
     return int(parts[at + 1]) if at else None
@@ -84,9 +84,9 @@ def with_port(address: str, port: int) -> str:
 
 
 def with_announced_ports(listen: Iterable[str], announce: Iterable[str]) -> list[str]:
-    """Return where to listen: who tells others a port, and leaves open by which port it listens, means the same one.
+    """Return the listen addresses, with unspecified ports set to the announced port.
 
-    Any other port would be drawn, and a router that forwards the announced one leads to nobody.
+    Otherwise the port would be random, and forwarding the announced one would reach nothing.
     """
     told = {_transport_of(address): port_of(address) for address in reversed([*announce])}
     return [
@@ -98,19 +98,19 @@ def with_announced_ports(listen: Iterable[str], announce: Iterable[str]) -> list
 
 
 def _transport_of(address: str) -> str:
-    """Return by what a good multiaddr is reached, without the port: `udp/quic-v1`."""
+    """Return a valid multiaddr's transport without the port, such as `udp/quic-v1`."""
     parts = address.split("/")
     at = _transport_at(parts)
     return "/".join([parts[at], *parts[at + 2 :]])
 
 
 def _transport_at(parts: Sequence[str]) -> int:
-    """Return where the TCP or UDP of a multiaddr stands, 0 when nowhere."""
+    """Return the index of a multiaddr's TCP or UDP component, or 0 if there is none."""
     return next((index for index, part in enumerate(parts) if part in ("tcp", "udp")), 0)
 
 
 def host_of(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Return the IP address that a multiaddr begins with; None when it begins with anything else."""
+    """Return a multiaddr's leading IP address, or None if it starts with anything else."""
     _, kind, host, *_ = [*address.split("/"), "", "", ""]
     try:
         return ipaddress.ip_address(host) if kind in ("ip4", "ip6") else None
@@ -119,7 +119,7 @@ def host_of(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | Non
 
 
 def is_public(address: str) -> bool:
-    """Whether the internet could dial this multiaddr: its host has a name, or an IP address that is nobody's home."""
+    """Return whether this multiaddr has a DNS name or a public IP address."""
     host = host_of(address)
     if host is None:
         return address.startswith("/dns")

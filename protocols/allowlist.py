@@ -1,6 +1,6 @@
-"""Who may take part in a run that is for certain people: a list, signed by the run's owner, whom the run file names.
+"""The allowlist of a restricted run, signed by the owner that the run file names.
 
-The newest list counts. Everybody hands it on, so it reaches those who were away; nobody but the owner can write one.
+The newest list wins. Every peer forwards it, so it reaches peers that were offline.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _CONTEXT: Final = "murmura/guests/1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SignedAllowlist:
-    """Those who may take part, besides the owner."""
+    """The peers that may take part, besides the owner."""
 
     number: Natural
-    """Larger than that of any list before."""
+    """Higher than that of any earlier list."""
     peers: Annotated[tuple[PeerID, ...], Size(0, ALLOWED_MAX)]
     signature: Annotated[bytes, Size(64, 64)]
 
@@ -35,15 +35,15 @@ class SignedAllowlist:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Introduction:
-    """What two peers say to each other on the service `guests`: the list that they know."""
+    """The message of the `guests` service, in which two peers exchange their allowlists."""
 
     known: SignedAllowlist | None = None
     heard: bool = True
-    """In an answer: whether the asker may take part, as far as the sender knows."""
+    """In a reply: whether the requester may take part, as far as the sender knows."""
 
 
 def new_list(signer: Signer, run: RunID, number: int, peers: Collection[PeerID]) -> SignedAllowlist:
-    """Write a list, as the owner."""
+    """Create and sign an allowlist as the owner."""
     named = tuple(sorted(peers))
     signature = signer.sign(_signed_bytes(run, number, named))
     return SignedAllowlist(number=number, peers=named, signature=signature)

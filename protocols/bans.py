@@ -1,6 +1,6 @@
-"""Whom a node does not hear: banned by its owner, or for evidence that anybody can check. Every ban ends.
+"""Peers that a node ignores, banned by its owner or on verifiable evidence. Every ban expires.
 
-The owner's word goes before all evidence: whom the owner pardons is not banned again until the pardon ends as a ban would.
+The owner overrides evidence: an unbanned peer cannot be banned again until that pardon expires.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Range, Size
 
 BAN_S: Final = 30 * 86_400.0
-"""Of a ban that says nothing else. An identity costs nothing, so a longer one would keep nobody away."""
+"""The default duration. Identities are free, so a longer ban would not deter an attacker."""
 BANS_MAX: Final = 1024
 REASON_MAX: Final = 200
 
@@ -22,22 +22,22 @@ UnixSeconds = Annotated[float, Range(0.0, 1e11)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ban:
-    """One peer that is not heard, or whom the owner has pardoned."""
+    """A ban of one peer, or the owner's pardon of it."""
 
     peer: Annotated[PeerID, Size(2, 64)]
     reason: Annotated[str, Size(0, REASON_MAX)] = ""
     since_s: UnixSeconds
     until_s: UnixSeconds
     proof: Annotated[bytes, Size(0, 32)] = b""
-    """Hash of the evidence; empty: the owner's own word."""
+    """Hash of the evidence; empty for the owner's own decision."""
     pardoned: bool = False
 
 
 class Bans:
-    """All bans of one node. Knows no clock: times are unix seconds.
+    """All bans of one node. It has no clock: times are Unix seconds.
 
     Args:
-      kept: of a former life.
+      kept: the bans stored before a restart.
     """
 
     def __init__(self, kept: Iterable[Ban] = ()) -> None:
@@ -48,7 +48,7 @@ class Bans:
         return ban is not None and not ban.pardoned and now_s < ban.until_s
 
     def add(self, ban: Ban, now_s: float) -> bool:
-        """Take a ban or a pardon. False when it changes nothing: evidence against who is banned already, or pardoned."""
+        """Add a ban or pardon. Return False for evidence against an already banned or pardoned peer."""
         known = self._bans.get(ban.peer)
         if ban.proof and known is not None and now_s < known.until_s:
             return False
@@ -58,11 +58,11 @@ class Bans:
         return True
 
     def live(self, now_s: float) -> tuple[Ban, ...]:
-        """Return all that have not ended, pardons included, the oldest first."""
+        """Return all unexpired entries, including pardons, oldest first."""
         return tuple(ban for ban in self._bans.values() if now_s < ban.until_s)
 
     def _make_room(self, now_s: float) -> None:
-        """Forget what has ended; then bans for evidence, which can come again, before the owner's."""
+        """Evict expired entries, then evidence-based bans, which can be resent, and the owner's last."""
         if len(self._bans) <= BANS_MAX:
             return
         self._bans = {ban.peer: ban for ban in self.live(now_s)}

@@ -1,7 +1,7 @@
-"""Which part of the data a peer trains on. Everybody states a claim in the directory; nobody deals them out.
+"""Assigns data partitions without a coordinator: each peer publishes its claim in the DHT.
 
-A peer takes a partition that is free. Of two claims to one the smaller PeerID keeps it, and the other takes another that
-is free, or stays and shares when none is. So claims settle as soon as both peers have seen each other's.
+A peer claims a free partition. In a conflict the smaller PeerID keeps it, and the other peer moves to
+a free one, or shares if there is none. Claims thus converge once both peers have seen each other's.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ def choose_partition(
     """Return the partition to train on from now on.
 
     Args:
-      claims: of the other live peers; claims out of range are ignored.
-      held: the one we have claimed so far.
+      claims: those of the other live peers; out-of-range claims are ignored.
+      held: our current claim.
     """
     others = {
         peer: claim for peer, claim in claims.items() if peer != own and 0 <= claim < partitions

@@ -1,8 +1,8 @@
-"""What every core has in common: how it is driven, and the events and effects that all of them share.
+"""The interface of all cores, and the events and effects that they share.
 
-A core is a plain object that decides. It takes an event that carries the time and returns effects; it has no clock, no
-IO and no tensors, and draws from the `random.Random` it was given. `swarm.driver` drives cores over the real network, the
-simulator drives the same ones over a fake one.
+A core is a sans-I/O state machine: it takes a timestamped event and returns effects. It has no clock,
+I/O or tensors, and uses the `random.Random` it was given. `swarm.driver` runs cores on the real
+network, and the simulator runs the same cores on a fake one.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ EffectT = TypeVar("EffectT", covariant=True)
 
 
 class Core(Protocol[EventT, EffectT]):
-    """Something that decides, driven by whoever has a clock."""
+    """A state machine whose driver supplies the time."""
 
     @property
     def wake_at_s(self) -> float:
-        """When it wants its next Tick; infinity while only events from outside can change anything."""
+        """When the next Tick is due; infinity if only external events can change anything."""
         ...
 
     def start(self, now_s: float) -> Sequence[EffectT]:
-        """Begin. Called once, before any event."""
+        """Return the initial effects. Called once, before any event."""
         ...
 
     def handle(self, event: EventT) -> Sequence[EffectT]:
-        """Take one event and say what is to be done, in this order."""
+        """Handle one event, and return its effects in execution order."""
         ...
 
 
@@ -63,7 +63,7 @@ class PeerDown:
 
 @dataclass(frozen=True, slots=True)
 class ContactsFound:
-    """The directory named peers that may take part."""
+    """A DHT lookup returned peers that may take part."""
 
     now_s: float
     peers: tuple[PeerID, ...]
@@ -78,7 +78,7 @@ class DrainWanted:
 
 @dataclass(frozen=True, slots=True)
 class Trained:
-    """The batch that was wanted is done. Not finite: its loss, its gradient, or the model after it is not."""
+    """The requested batch is done. It is finite only if its loss, gradient and updated model all are."""
 
     now_s: float
     finite: bool
@@ -89,7 +89,7 @@ class Trained:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Cast a message to a peer; the driver delivers those to ourselves too."""
+    """Cast a message to a peer. The driver also delivers messages addressed to ourselves."""
 
     peer: PeerID
     message: Any
@@ -105,9 +105,9 @@ class Blame:
 
 @dataclass(frozen=True, slots=True)
 class LookForContacts:
-    """Ask the directory soon: others are wanted."""
+    """Query the DHT soon, because more peers are needed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """All that was on its way has ended: this peer can go."""
+    """Nothing is in flight any more, so this peer can exit."""

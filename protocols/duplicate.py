@@ -1,8 +1,8 @@
-"""One identity on two machines at once: a copied state folder, a cloned machine. Both would answer for one peer, and no
-run goes on with that.
+"""Detects one identity running on two machines, as after copying a state directory or cloning a
+machine. Both would respond as the same peer, which no run can tolerate.
 
-Proof is a record that our own key has signed, after we started, and that names a start which is not ours. Nobody else can
-make one, so no liar can stop a node. Of the two the one that started later goes.
+The proof is a record signed with our key after we started, which names another start. No other peer
+can forge one, so a Byzantine peer cannot stop a node. The node that started later exits.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from murmura.protocols.schema import Natural
 
 @dataclass(frozen=True, slots=True, order=True)
 class Start:
-    """One life of a node, as it says itself in its signed record."""
+    """One incarnation of a node, as stated in its signed record."""
 
     at_s: float
     """Unix seconds by its clock."""
     incarnation: Natural
-    """Random, so that no two lives are alike."""
+    """Random, so that every start is distinct."""
 
 
 class Duplicate(enum.Enum):
-    """What a record of our own identity says."""
+    """The conclusion from a record signed with our own identity."""
 
     NONE = "none"
     GOES = "the other one goes"
@@ -32,10 +32,10 @@ class Duplicate(enum.Enum):
 
 
 def judge(ours: Start, theirs: Start, *, issued_s: float) -> Duplicate:
-    """Tell what a record under our name means.
+    """Decide whether a record under our PeerID reveals a duplicate, and which node exits.
 
     Args:
-      issued_s: when it was signed. What a former life of ours has signed is older than this one.
+      issued_s: when it was signed. Records of our earlier incarnations predate our start.
     """
     if theirs.incarnation == ours.incarnation or issued_s <= ours.at_s:
         return Duplicate.NONE

@@ -1,4 +1,4 @@
-"""Errors split by blame: ours crash the node, a peer's are dropped and counted."""
+"""Protocol errors by fault: local ones crash the node, and a peer's are dropped and counted."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from murmura.protocols.ids import PeerID
 
 
 class ProtocolError(Exception):
-    """Something broke the protocol. Raise one of the two subclasses, which say who did."""
+    """A protocol violation. Raise one of the two subclasses, which say who is at fault."""
 
 
 class LocalProtocolError(ProtocolError):
-    """We broke our own rules: a bug here. Nobody catches it; the supervisor reports it and restarts."""
+    """A local bug. It is never caught: the supervisor reports it and restarts the node."""
 
 
 class RemoteProtocolError(ProtocolError):
-    """A peer broke the rules. The shell drops what it sent, counts it, and may hang up.
+    """A peer violated the protocol. The shell drops and counts its message, and may disconnect.
 
     Args:
       reason: one sentence for a log line; never contains text taken from the peer.
-      peer: who sent it, where the decoder knows; the shell that knows adds it with `blaming`.
+      peer: the sender, if the decoder knows it. Otherwise the shell adds it with `blaming`.
     """
 
     def __init__(self, reason: str, peer: PeerID | None = None) -> None:

@@ -1,12 +1,12 @@
-"""Who begins a run when several nodes are started at once, with the same addresses of each other, and nobody is in it yet.
+"""Decides which node creates a new run when several start at once with the same peer list.
 
-Of the peers that were named, one alone may begin it: the one with the smallest PeerID. All others only join, however
-long it takes, so nodes that were given the same names never begin the run twice.
+Only the listed peer with the smallest PeerID may create it. All others wait to join, however long that
+takes, so nodes with the same list never create the run twice.
 
-It has to know that it has not been begun before:
-  - It asks the others first. One that is in the run is to be joined.
-  - If it was in the run with others itself, these may go on without it: then it needs an answer from everybody named.
-    If it never was, nobody else can have begun it, and who does not answer is not waited for.
+That peer must first make sure that the run does not exist yet:
+  - It queries the others, and joins any that is already in the run.
+  - If it was in the run with others before, they may have continued, so every listed peer must reply.
+    Otherwise no other peer can have created the run, and it does not wait for unresponsive ones.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from murmura.protocols.ids import PeerID
 
 
 class Founding(enum.Enum):
-    """What a node does that was started with a run and the names of its peers."""
+    """The action for a node that was started with a run and a peer list."""
 
     JOIN = "join"
-    """Somebody else begins the run, or has begun it."""
+    """Another node creates the run, or already has."""
     BEGIN = "begin"
     WAIT = "wait"
-    """For an answer of everybody who was named."""
+    """Wait until every listed peer has replied."""
 
 
 def founder_of(named: Collection[PeerID]) -> PeerID | None:
-    """Return the one peer that may begin the run; None when nobody is named."""
+    """Return the only peer that may create the run; None if the list is empty."""
     return min(named, default=None)
 
 
@@ -39,11 +39,11 @@ def founding(
     *,
     was_with_others: bool,
 ) -> Founding:
-    """Decide, once everybody who was named has been asked.
+    """Decide, after every listed peer has been queried.
 
     Args:
-      in_run: who has answered -> whether it knows a record of the run.
-      was_with_others: the last record that we have known names others.
+      in_run: for each peer that replied, whether it knows a record of the run.
+      was_with_others: our last known record names other members.
     """
     if me != founder_of(named) or any(in_run.values()):
         return Founding.JOIN

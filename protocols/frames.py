@@ -1,4 +1,4 @@
-"""The frame: fixed prefix, msgpack header, raw tensor bytes. The wire form is specified in protocols/README.md.
+"""The frame: fixed prefix, msgpack header, raw tensor bytes. Specified in protocols/README.md.
 
     offset 0   2 bytes  magic b"mu"
            2   1 byte   frame version, 1
@@ -8,8 +8,8 @@
           16            header: a msgpack map {"m": message, "t": [[dtype, shape], ...]}
                         body: the tensors' bytes, C order, little-endian, one after the other
 
-Rules of this file: every size is checked against `Limits` before anything of that size is allocated, the number of
-values in a header before any of them is made, and the only error for bad input is RemoteProtocolError.
+Every size is checked against `Limits` before allocation, and a header's values are counted before any
+is decoded. Bad input raises only RemoteProtocolError.
 """
 
 from __future__ import annotations
@@ -37,14 +37,15 @@ DTYPE_BYTES: Final = {
 """Every dtype the wire carries, with bytes per element."""
 
 HELLO_HEADER_BYTES_MAX: Final = 4096
-"""Whatever the service: a HELLO comes from somebody who has not been let in yet, and an honest one has 300 bytes."""
+"""For every service, because a HELLO precedes admission. An honest one has 300 bytes."""
 VALUES_MAX: Final = 1 << 18
-"""In one msgpack value. A ledger record of 16,384 members, the largest there is, has 246,000; and no value of a few
-bytes costs more than about 250 bytes of memory, so that no header costs more than 64 MiB, whoever made it up."""
+"""Per msgpack message. The largest, a ledger record of 16,384 members, has 246,000. A small value
+takes at most about 250 bytes of memory, so even a malicious header takes at most 64 MiB.
+"""
 _UNCOUNTED_BYTES_MAX: Final = 4096
-"""Too few to be worth counting: the worst is 1 MB of small objects, or 32 MB of address space never touched."""
+"""Smaller inputs are not counted: at worst 1 MB of small objects, or 32 MB of untouched address space."""
 _BYTES_PER_VALUE: Final = 4
-"""On average beyond that, so that a header costs little more than some 40 times its bytes. Records have 10."""
+"""Minimum average for larger inputs, which bounds memory at about 40 times their size. Records have 10."""
 
 
 class FrameKind(enum.IntEnum):
@@ -63,19 +64,19 @@ class FrameKind(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """What one peer may make us allocate with one frame."""
+    """Limits on the memory that a peer can make us allocate with one frame."""
 
     header_bytes_max: int = 64 * 1024
     """A header is a small message. Only the ledger's records are larger, see `swarm.pipeline.services`."""
     body_bytes_max: int = 256 * 1024 * 1024
-    """One microbatch of activations or one averaging part; raise it with the model, not by habit."""
+    """Fits one microbatch of activations or one averaging part. Raise it only for a larger model."""
     tensors_max: int = 64
     rank_max: int = 8
 
 
 @dataclass(frozen=True, slots=True)
 class TensorSpec:
-    """What the next bytes of the body are."""
+    """The dtype and shape of one tensor in the body."""
 
     dtype: str
     shape: tuple[int, ...]
@@ -172,8 +173,8 @@ def decode_header_untrusted(
 def unpack_untrusted(raw: bytes | bytearray | memoryview, *, values_max: int = VALUES_MAX) -> Any:
     """Decode one msgpack value. Raises RemoteProtocolError only.
 
-    Containers and strings cannot be larger than the input, which bounds little: an empty map is one byte on the wire
-    and 72 in memory, and an array takes its room as soon as it says its size. So the values are counted first.
+    The input size is a weak bound on memory: an empty map takes one byte on the wire and 72 in memory,
+    and an array is allocated as soon as it declares its size. So the values are counted first.
 
     Args:
       values_max: keys, values and elements, containers included.
@@ -188,7 +189,7 @@ def unpack_untrusted(raw: bytes | bytearray | memoryview, *, values_max: int = V
 
 
 def number_untrusted(raw: bytes, key: str) -> int | None:
-    """Read a whole number, 0 or more, from a packed map that a peer says of itself; None where it says none."""
+    """Read a non-negative integer from a peer's packed, self-reported map; None if it has none."""
     try:
         number = unpack_untrusted(raw).get(key)
     except (RemoteProtocolError, AttributeError):
@@ -197,10 +198,10 @@ def number_untrusted(raw: bytes, key: str) -> int | None:
 
 
 def _count_untrusted(raw: bytes, values_max: int) -> None:
-    """Refuse what holds, or says it will hold, more than `values_max` values, without making any of them.
+    """Reject input that contains or declares more than `values_max` values, without decoding them.
 
-    Every round of the loop passes one value, so its time is bounded by `values_max` too. Whether the values make sense
-    is left to the decoder.
+    Each iteration skips one value, so `values_max` also bounds the time. Validation is left to the
+    decoder.
     """
     known = 1  # values passed, and those that the containers passed so far say are to come
     passed = 0
@@ -228,9 +229,9 @@ def _count_untrusted(raw: bytes, values_max: int) -> None:
 
 
 def _layout_of_msgpack() -> dict[int, tuple[int, int, int]]:
-    """Return first byte -> (fixed length, bytes that hold a length, values per unit of length; 0 for plain bytes).
+    """Map a first byte to (fixed length, size of the length field, values per unit; 0 for raw bytes).
 
-    With bytes that hold a length, the fixed length comes on top of it, for the type byte of an extension.
+    If there is a length field, the fixed length is added to it, for the type byte of an extension.
     """
     layout = {code: (code & 0x0F, 0, 2) for code in range(0x80, 0x90)}  # small maps
     layout |= {code: (code & 0x0F, 0, 1) for code in range(0x90, 0xA0)}  # small arrays

@@ -1,4 +1,4 @@
-"""The first frame of a stream: which protocol, which run, and for private runs a proof that the opener holds its key.
+"""A stream's first frame: the protocol, the run and, for a private run, a proof of the run key.
 
 Pure functions. What they check is specified in protocols/README.md, section "Handshake".
 """
@@ -19,17 +19,17 @@ _PROOF_CONTEXT: Final = "murmura hello"
 
 
 def protocol_of(service: str) -> str:
-    """Name the libp2p protocol that a service is spoken on: `stage` is `/murmura/stage/1`."""
+    """Return the libp2p protocol ID of a service: `stage` is `/murmura/stage/1`."""
     return f"/murmura/{service}/{WIRE_VERSION}"
 
 
 def prove_run_key(
     run_key: bytes, *, run: RunID, protocol: str, opener: PeerID, server: PeerID
 ) -> bytes:
-    """Return the 32-byte HMAC-SHA256 that shows the opener holds the run key.
+    """Return the 32-byte HMAC-SHA256 that proves the opener holds the run key.
 
-    Both PeerIDs and the protocol are inside, so a server that hears a proof cannot use it anywhere else. libp2p has
-    authenticated both ends already; a repeated proof on the same pair and protocol says nothing new.
+    It covers both PeerIDs and the protocol, so a server cannot replay it elsewhere. libp2p has already
+    authenticated both ends, so a replay on the same pair and protocol gains nothing.
     """
     covered = msgpack.packb([_PROOF_CONTEXT, bytes(run), protocol, bytes(opener), bytes(server)])
     return hmac.digest(run_key, covered, "sha256")
@@ -70,9 +70,9 @@ def check_hello(
 
 
 def decode_hello_untrusted(message: Any) -> Hello | ErrorReply:
-    """Read the opener's first message. Another wire version is answered with a refusal rather than blamed.
+    """Decode the opener's first message. Another wire version is refused, but not blamed.
 
-    The version is looked at first, since another version may have keys that this one does not know.
+    The version is checked first, since another version may have keys that this one does not know.
     """
     version = message.get("wire_version") if isinstance(message, dict) else None
     if type(version) is int and version != WIRE_VERSION:

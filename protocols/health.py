@@ -1,11 +1,11 @@
-"""Whether a run goes on, as one node sees it: what "healthy" means, once.
+"""The single definition of "healthy": whether a run makes progress, as one node sees it.
 
-Healthy is a run that is complete, a node that leaves, its first minute of training, a run that rests for a reason that is in
-order (it waits for the peers it wants to begin with), and a step lately: within a minute, or ten times what steps take.
-Samples that the node trains count as a step, because a shared step may stand still during a long round.
-A long step counts for as long as its layers advance.
-Everything else is unhealthy, with its reason. It is for people and scripts; a watchdog asks only whether the process turns:
-a minority that waits for its majority must not be killed.
+A node is healthy if the run is complete, it is leaving, it is in its first minute of training, the run
+is idle for a valid reason (waiting for its initial peers), or a step happened within a minute or ten
+step times. Locally trained samples count as a step, because the shared step may stall during a long
+round. A long step counts for as long as its layers advance.
+Anything else is unhealthy, with a reason. This is for users and scripts. A watchdog checks only that
+the process is responsive, because a minority that waits for its majority must not be killed.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from dataclasses import dataclass
 from typing import Final
 
 GRACE_S: Final = 60.0
-"""After training has begun, and after each step."""
+"""The grace period after training starts, and after each step."""
 LATE_FACTOR: Final = 10.0
 _STEPS_KEPT: Final = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What is looked at, about once a second."""
+    """The inputs, sampled about once a second."""
 
     step: int | None
     samples_trained: int | None = None
@@ -37,19 +37,19 @@ class Facts:
 
 
 class Health:
-    """One node's view of its run's pace."""
+    """One node's view of its run's progress."""
 
     def __init__(self) -> None:
         self._since_s: float | None = None
-        """When the last step was seen, or training was looked at first; None before that."""
+        """The time of the last step, or of the first observation of training; None before that."""
         self._step: int | None = None
         self._seconds: deque[float] = deque(maxlen=_STEPS_KEPT)
-        """What the last steps took."""
+        """Recent step durations."""
         self._computed_s = -math.inf
         self._facts = Facts(step=None)
 
     def observe(self, now_s: float, facts: Facts) -> None:
-        """Take note of how it stands."""
+        """Record the current state."""
         if self._since_s is None:
             self._since_s = now_s
         elif facts.step is not None and facts.step != self._step:
@@ -66,7 +66,7 @@ class Health:
             self._computed_s = now_s
 
     def problem(self, now_s: float) -> str | None:
-        """Say why a person should look; None while all is well."""
+        """Return why the node is unhealthy, or None."""
         facts = self._facts
         if self._since_s is None or facts.complete or facts.leaving or facts.resting:
             return None

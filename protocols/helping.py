@@ -1,6 +1,6 @@
-"""Who begins a run that was founded by a helper: a node that neither hosts nor trains, but carries invites and relays.
+"""Decides who starts a run founded by a helper: a node that only serves invites and relays.
 
-The service `begin`. The first node that hosts may begin the run, all others join it: two beginnings would be two runs.
+This is the `begin` service. The first hosting node starts the run and all others join, to avoid a fork.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from murmura.protocols.untrusted import decode_untrusted
 
 BEGIN_SERVICE: Final = "begin"
 GONE_S: Final = 60.0
-"""When nothing was heard of who may begin the run for so long, and it has not, the next one may."""
+"""If the chosen node is silent for this long without starting the run, the next one may start it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BeginRequest:
-    """Asks whether the asker is to begin the run."""
+    """Asks whether the requester should start the run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +27,7 @@ class BeginReply:
 
 
 class Beginning:
-    """Keeps who may begin the run."""
+    """Tracks which node may start the run."""
 
     def __init__(self, *, begun: bool) -> None:
         self.begun = begun
@@ -35,7 +35,7 @@ class Beginning:
         self._heard_s = 0.0
 
     def ask(self, peer: PeerID, now_s: float) -> bool:
-        """Decide about one who would begin the run."""
+        """Decide on a request to start the run."""
         if self.begun or (self._chosen not in (None, peer) and now_s - self._heard_s < GONE_S):
             return False
         self._chosen = peer
@@ -43,12 +43,12 @@ class Beginning:
         return True
 
     def heard(self, peer: PeerID, now_s: float, *, in_run: bool) -> None:
-        """Note what a peer says of itself."""
+        """Record a peer's self-reported status."""
         self.begun |= in_run
         if peer == self._chosen:
             self._heard_s = now_s
 
 
 def begin_reply_untrusted(message: Any) -> BeginReply:
-    """Read an answer. Raises RemoteProtocolError only."""
+    """Decode a reply. Raises RemoteProtocolError only."""
     return decode_untrusted(BeginReply, message)

@@ -1,4 +1,4 @@
-"""Names: who a peer is (PeerID) and what is trained (RunID). Where a peer is, is a multiaddr, not here."""
+"""Identifiers of peers (PeerID) and runs (RunID). Network addresses are in `addresses`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _ED25519_PREFIX: Final = bytes.fromhex("002408011220")
 
 
 def base58_encode(raw: bytes) -> str:
-    """Spell bytes in base58 (Bitcoin alphabet), the text form of libp2p PeerIDs."""
+    """Encode bytes in base58 (Bitcoin alphabet), the text form of libp2p PeerIDs."""
     zeros = len(raw) - len(raw.lstrip(b"\0"))
     value = int.from_bytes(raw, "big")
     digits = []
@@ -37,7 +37,7 @@ def base58_decode(text: str) -> bytes:
 
 
 class PeerID(bytes):
-    """Who a peer is: the multihash of its public key. Ordered and hashed as bytes, printed in base58."""
+    """The multihash of a peer's public key. Ordered and hashed as bytes, printed in base58."""
 
     __slots__ = ()
 
@@ -53,7 +53,7 @@ class PeerID(bytes):
 
     @classmethod
     def from_ed25519(cls, public_key: bytes) -> PeerID:
-        """Name the owner of a 32-byte Ed25519 public key, as libp2p does."""
+        """Derive the PeerID of a 32-byte Ed25519 public key, as libp2p does."""
         if len(public_key) != 32:
             raise ValueError(f"an Ed25519 public key has 32 bytes, not {len(public_key)}")
         return cls(_ED25519_PREFIX + public_key)
@@ -77,7 +77,7 @@ class PeerID(bytes):
 
 
 class RunID(bytes):
-    """What is trained: SHA-256 of the run file's canonical form. 32 bytes, printed in hex."""
+    """SHA-256 of the run file's canonical form. 32 bytes, printed in hex."""
 
     __slots__ = ()
 

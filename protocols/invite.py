@@ -2,8 +2,8 @@
 
     murmura1<base58 of: checksum (4 bytes), msgpack [run id, [address, ...], run key]>
 
-The number is the version of this form. The checksum is the head of SHA-256 over prefix and payload: it catches
-typing and copying mistakes, it is no signature. An invite to a private run holds its key and is then a secret.
+The digit is the format version. The checksum is the start of SHA-256 over prefix and payload: it catches
+copying errors, but is not a signature. An invite to a private run contains its key, and is a secret.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from murmura.protocols.ids import PeerID, RunID, base58_decode, base58_encode
 
 PREFIX: Final = "murmura1"
 ADDRESSES_MAX: Final = 8
-"""Any one of them is enough to join; eight survive most of them being gone and still fit in a chat message."""
+"""One is enough to join. Eight tolerate losing most of them, and still fit in a chat message."""
 RUN_KEY_BYTES: Final = 32
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u00ab\u00bb\ufeff"
-"""What chats and shells put around a line."""
+"""Characters that chat apps and shells put around pasted text."""
 TEXT_MAX: Final = 4096
 """Characters; bounds the work of base58, which is quadratic."""
 _CHECKSUM_BYTES: Final = 4
 
 
 class InviteError(ValueError):
-    """The text is not an invite. The message says what is wrong with it, never the text itself: it may hold a key."""
+    """An invalid invite. The message gives the reason but never the text, which may contain a key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,7 +109,7 @@ def check_address(address: str) -> PeerID:
 
 
 def dial_problem(address: str) -> str | None:
-    """Say why nobody can be dialled at an address that a person gives; None when it looks right."""
+    """Return why a user-supplied address cannot be dialled, or None if it looks valid."""
     try:
         check_address(address)
     except InviteError as error:
@@ -118,7 +118,7 @@ def dial_problem(address: str) -> str | None:
 
 
 def _from_payload(payload: bytes) -> Invite:
-    """Invites come from people, who got them from anybody: a right checksum says nothing about the content."""
+    """Validate the payload as untrusted input: a correct checksum says nothing about the content."""
     try:
         data = unpack_untrusted(payload)
     except RemoteProtocolError as error:

@@ -1,17 +1,17 @@
-"""The life of a node: which state it is in, since when and why. A pure core: `(now, event) -> effects`.
+"""A node's lifecycle: its state, since when and why. A pure core: `(now, event) -> effects`.
 
     starting ----> joining ----> syncing <----> serving ----> draining ----> left
                       ^             |              |
                       +--------- isolated <--------+        (any state but left may drain or leave)
 
-                   paused: in place of joining, syncing and isolated while the owner has the machine
+                   paused: replaces joining, syncing and isolated while the owner uses the machine
 
-Rules of this file:
-- A state changes only as `TABLE` says. An event the table does not list for the state changes nothing but the reason:
-  late and repeated reports are normal.
-- Time comes in with the events; the core has no clock. Nothing here knows how peers are found or what is served.
-- Facts outlive states: a node that was in step before it was cut off goes straight back to serving when it has peers
-  again, unless its services have said that they fell behind.
+Rules:
+- `TABLE` defines all transitions. An event that it does not list for the state updates only the reason,
+  because late and repeated reports are normal.
+- Events carry the time. This core knows nothing about peer discovery or the services.
+- Facts persist across states: a node that was in sync before it was isolated returns straight to serving
+  once it has peers, unless its services have reported falling behind.
 """
 
 from __future__ import annotations
@@ -24,22 +24,20 @@ from murmura.protocols.errors import LocalProtocolError
 
 
 class LifecycleState(enum.StrEnum):
-    """Where a node is in its life."""
-
     STARTING = "starting"
-    """Local things only: identity, sockets."""
+    """Local setup only: identity and sockets."""
     JOINING = "joining"
-    """Looking for peers of the run; goes on with backoff for as long as it takes."""
+    """Looking for peers of the run, retrying indefinitely with backoff."""
     SYNCING = "syncing"
-    """Has peers, and fetches the state of what it is to host."""
+    """Has peers, and is fetching the state that it will host."""
     SERVING = "serving"
     """Does its work in the run."""
     ISOLATED = "isolated"
-    """Had or wanted peers and has seen none for a while; re-dials."""
+    """Had or expected peers, but has seen none for a while; redials."""
     PAUSED = "paused"
-    """Its owner has the machine: it is in the network, holds nothing and does nothing. All is well."""
+    """The owner is using the machine. The node stays connected and healthy, but is idle and holds nothing."""
     DRAINING = "draining"
-    """Takes nothing new, finishes what is in flight, then leaves."""
+    """Accepts no new work, finishes what is in flight, then leaves."""
     LEFT = "left"
     """Nothing runs any more."""
 
@@ -72,7 +70,7 @@ class Synced:
 
 @dataclass(frozen=True, slots=True)
 class FellBehind:
-    """A service has to fetch state before it can go on (a new stage, steps missed)."""
+    """A service must fetch state before it can continue (a new stage, or missed steps)."""
 
     now_s: float
     reason: str
@@ -88,7 +86,7 @@ class PeersCounted:
 
 @dataclass(frozen=True, slots=True)
 class Paused:
-    """The owner wants the machine, before training has begun; a node that trains drains first."""
+    """The owner has paused the node before training started. A training node drains first."""
 
     now_s: float
     reason: str
@@ -96,7 +94,7 @@ class Paused:
 
 @dataclass(frozen=True, slots=True)
 class Resumed:
-    """The owner gives the machine again."""
+    """The owner has ended the pause."""
 
     now_s: float
     reason: str
@@ -104,7 +102,7 @@ class Resumed:
 
 @dataclass(frozen=True, slots=True)
 class DrainAsked:
-    """Somebody wants us to leave in good order: a signal, the command line, a shutdown notice."""
+    """A graceful shutdown was requested by a signal, the CLI or a preemption notice."""
 
     now_s: float
     reason: str
@@ -114,14 +112,14 @@ class DrainAsked:
 
 @dataclass(frozen=True, slots=True)
 class Drained:
-    """Every service has let go."""
+    """Every service has finished draining."""
 
     now_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class LeaveAsked:
-    """Leave at once: a second signal, or a failure we cannot live with."""
+    """Leave immediately, after a second signal or a fatal error."""
 
     now_s: float
     reason: str
@@ -146,7 +144,7 @@ Event: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Entered:
-    """The state changed; say so once, in the log and to the supervisor."""
+    """The state changed. Report it once, to the log and the supervisor."""
 
     state: LifecycleState
     reason: str
@@ -159,7 +157,7 @@ class Redial:
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Stop taking work and hand over what is held, within so many seconds."""
+    """Stop accepting work and hand over all state before the deadline."""
 
     deadline_s: float
 
@@ -201,7 +199,7 @@ TABLE: Final[dict[LifecycleState, dict[type[Event], LifecycleState]]] = {
     _S.DRAINING: {Drained: _S.LEFT, LeaveAsked: _S.LEFT},
     _S.LEFT: {},
 }
-"""state -> event -> next state. Isolation is not here: it comes from an absence, see `_count_peers`."""
+"""state -> event -> next state. Isolation follows from a timeout instead; see `_count_peers`."""
 
 MAY_BE_ISOLATED: Final = frozenset({_S.JOINING, _S.SYNCING, _S.SERVING})
 
@@ -218,11 +216,11 @@ class LifecycleSnapshot:
 
 
 class Lifecycle:
-    """One node's life.
+    """One node's lifecycle state machine.
 
     Args:
       now_s: when the process started, on the clock of all later events.
-      isolated_after_s: seconds without any peer after which a node says that it is cut off.
+      isolated_after_s: seconds without any peer after which the node is isolated.
       first: this node starts a new swarm, so having no peer is normal until it has had one.
     """
 
@@ -243,11 +241,11 @@ class Lifecycle:
 
     @property
     def alone_since_s(self) -> float | None:
-        """Since when there has been no peer, on the clock of the events; None while there is one."""
+        """When the last peer was lost, on the clock of the events; None while there is a peer."""
         return None if self._peers else self._lonely_since_s
 
     def handle(self, event: Event) -> list[Effect]:
-        """Take one event and return what to do, in order. Raises LocalProtocolError when time runs backwards."""
+        """Handle one event, and return its effects. Raises LocalProtocolError if time runs backwards."""
         if event.now_s < self._since_s:
             raise LocalProtocolError(f"life at {self._since_s} was told of {event.now_s}")
         match event:

@@ -1,7 +1,7 @@
-"""How good the ways to other peers are, as far as that is known before any work has gone over them.
+"""Prior estimates of link quality, for use before any traffic has been measured.
 
-What is measured counts for itself: a slow peer is given less, whatever makes it slow. This is for the first requests, and for
-decisions that others must be able to follow.
+Measurements take over later: a slow peer gets less work, whatever the cause. These priors serve the
+first requests, and decisions that other peers must be able to reproduce.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import Final, TypeAlias
 from murmura.protocols.ids import PeerID
 
 RELAYED_FACTOR: Final = 2.0
-"""A peer that is reached through a third one is taken to be so many times slower: its bytes take two lines, one of them shared."""
+"""The assumed slowdown of a relayed peer, whose traffic crosses two links, one of them shared."""
 DIRECT_BYTES_PER_S: Final = 4e6
-"""Of a line about which its owner has said nothing. Only proportions count."""
+"""The default bandwidth of a link whose owner has stated none. Only ratios matter."""
 
 IsRelayed: TypeAlias = Callable[[PeerID], bool]
 

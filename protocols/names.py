@@ -1,4 +1,4 @@
-"""What people call their machines. A name is for people alone: it proves nothing, and two may have the same."""
+"""Display names of machines. They are neither authenticated nor unique."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ MachineName: TypeAlias = Annotated[str, Size(0, NAME_MAX)]
 
 
 def name_problem(name: str) -> str | None:
-    """Say what is wrong with a name; None when nothing is."""
+    """Return why a name is invalid, or None."""
     if len(name) > NAME_MAX:
         return f"must have at most {NAME_MAX} characters"
     if not name.isprintable() or name != name.strip():
@@ -24,12 +24,12 @@ def name_problem(name: str) -> str | None:
 
 
 def name_bytes(name: str) -> bytes:
-    """Return what the directory has of it, under `RUN/names`."""
+    """Encode a name for the DHT record under `RUN/names`."""
     return bytes(msgpack.packb(name))
 
 
 def name_untrusted(data: bytes) -> str:
-    """Read somebody's name; empty when it is none that anybody could have chosen."""
+    """Decode a peer's name; empty if it is invalid."""
     try:
         name = unpack_untrusted(data)
     except RemoteProtocolError:

@@ -1,13 +1,13 @@
-"""What clouds say before they take a machine away, and how they are asked. Pure: questions out, answers in.
+"""Polling of cloud preemption notices. Pure: it builds requests and parses responses.
 
-| cloud | asked | a notice is | time left |
+| cloud | requests | notice | time left |
 |---|---|---|---|
-| aws | a token (IMDSv2), then `spot/instance-action`, 404 while there is none | action `stop`, `terminate` or `hibernate` | two minutes |
+| aws | IMDSv2 token, then `spot/instance-action` (404: none) | `stop`, `terminate`, `hibernate` | 2 min |
 | gcp | `instance/preempted` | `TRUE` | 30 s |
-| azure | the machine's own name, once, then `scheduledevents`, which speak of the whole set of machines | `Preempt` or `Terminate` of this machine | 30 s or more |
+| azure | own name, once, then the whole set's `scheduledevents` | our `Preempt` or `Terminate` | 30 s+ |
 
-An answer is read as something that anybody may have sent: on a machine in no cloud, or behind a hostile network, the
-address may belong to somebody else. All that a false notice can do is to make this node drain.
+Responses are untrusted: outside a cloud, or on a hostile network, any host may answer at this address.
+A false notice can only make this node drain.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from typing import Any, Final, Literal, TypeAlias
 
 Cloud: TypeAlias = Literal["aws", "gcp", "azure"]
 ADDRESS: Final = "http://169.254.169.254"
-"""Link-local, the same at all three."""
+"""The link-local metadata address, the same for all three clouds."""
 ANSWER_BYTES_MAX: Final = 64 * 1024
 _TOKEN_S: Final = 21_600
 _AZURE_ENDS: Final = frozenset({"Preempt", "Terminate"})
 _AWS_ACTIONS: Final = frozenset({"stop", "terminate", "hibernate"})
 _SHOWN_MAX: Final = 64
 _TIME_LEFT_S: Final[Mapping[Cloud, float]] = {"aws": 120.0, "gcp": 30.0, "azure": 30.0}
-"""From the notice to the end of the machine, at least."""
+"""The minimum time from the notice to termination."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,25 +40,21 @@ class Question:
 
 
 class NoticeError(Exception):
-    """The answer is none; the text says why."""
+    """The response is invalid; the message says why."""
 
 
 class NoticePoll:
-    """Asks one cloud, a question at a time, and takes the answers.
-
-    Args:
-      cloud: which one.
-    """
+    """Polls one cloud's metadata service, one request at a time."""
 
     def __init__(self, cloud: Cloud) -> None:
         self._cloud = cloud
         self._known = ""
         """aws: the token; azure: this machine's name."""
         self._ends_unix_s: float | None = None
-        """As the cloud says."""
+        """The termination time that the cloud reports."""
 
     def question(self) -> Question:
-        """Return what is to be asked now."""
+        """Return the next request."""
         match self._cloud:
             case "aws" if not self._known:
                 ttl = {"X-aws-ec2-metadata-token-ttl-seconds": str(_TOKEN_S)}
@@ -78,21 +74,21 @@ class NoticePoll:
 
     @property
     def prepares(self) -> bool:
-        """The next question only prepares the one after it."""
+        """Whether the next request is only a prerequisite of the one after it."""
         return self._cloud != "gcp" and not self._known
 
     def seconds_left(self, now_unix_s: float) -> float:
-        """Return how long this machine still has after a notice that has just been heard: no more than its cloud promises."""
+        """Return the time left after a notice that just arrived, capped at what the cloud guarantees."""
         promised_s = _TIME_LEFT_S[self._cloud]
         if self._ends_unix_s is None or self._ends_unix_s <= now_unix_s:
             return promised_s  # it does not say when, or by another clock than ours
         return min(promised_s, self._ends_unix_s - now_unix_s)
 
     def answered_untrusted(self, status: int, body: bytes) -> str | None:
-        """Take the answer to `question`; return what the cloud announces, for people. Raises NoticeError.
+        """Parse the response to `question`, and return any notice as text. Raises NoticeError.
 
         Args:
-          status: of HTTP. A redirect is an error: no cloud sends one, and where it leads is not ours.
+          status: the HTTP status. A redirect is an error: no cloud sends one, and its target is untrusted.
         """
         if self._cloud == "aws" and self._known:
             if status == 404:
@@ -166,11 +162,11 @@ def _shown(value: object) -> str:
 def cloud_of_machine(
     vendor: str, product: str, asset_tag: str, bios_version: str = ""
 ) -> Cloud | None:
-    """Tell from what the firmware says in which cloud this machine is; None: in none of these.
+    """Detect the cloud from the firmware's DMI fields; None if it is not a supported one.
 
     Args:
-      vendor, product, asset_tag, bios_version: `sys_vendor`, `product_name`, `chassis_asset_tag` and `bios_version` of
-        /sys/class/dmi/id.
+      vendor, product, asset_tag, bios_version: `sys_vendor`, `product_name`, `chassis_asset_tag` and
+        `bios_version` in /sys/class/dmi/id.
     """
     older_aws = vendor.strip() == "Xen" and bios_version.strip().endswith(".amazon")
     if vendor.strip() == "Amazon EC2" or older_aws:

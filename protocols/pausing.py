@@ -1,10 +1,10 @@
-"""Whether a node rests: because its owner said so, or by a schedule of the owner's. A pure core.
+"""Decides when a node pauses, on its owner's request or schedule. A pure core.
 
-Rules of this file:
-  - The owner's word comes first, and ends by itself when it named a time. Then the hours, then how busy the machine is.
-  - A machine is busy when other programs have kept more cores than allowed busy for a minute, and free again after two
-    minutes below that: a burst does neither end nor begin a pause.
-  - Hours are of the machine's own clock and may span midnight. Who names some trains in those only.
+Rules:
+  - A manual pause takes priority, and expires if it has an end time. Then come the hours, then the load.
+  - A machine is busy once other programs have used more cores than allowed for a minute, and free after
+    two minutes below that, so a burst neither starts nor ends a pause.
+  - Hours are in local time and may span midnight. If any are set, the node trains only during them.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from murmura.protocols.schema import Range
 BUSY_S: Final = 60.0
 FREE_S: Final = 120.0
 UNPLUGGED_S: Final = 60.0
-"""A plug that is moved is no reason to hand everything over."""
+"""Briefly unplugging the machine should not trigger a handover."""
 MINUTES: Final = 24 * 60
 _HOURS: Final = re.compile(r"([01]?\d|2[0-4])(?::([0-5]\d))?-([01]?\d|2[0-4])(?::([0-5]\d))?")
 
 
 @dataclass(frozen=True, slots=True)
 class Hours:
-    """A part of every day, in minutes from midnight; `end` is not in it. One that ends before it begins spans midnight."""
+    """A daily interval in minutes from midnight, excluding `end`. It spans midnight if `end` is earlier."""
 
     begin: int
     end: int
@@ -39,7 +39,7 @@ class Hours:
 
 
 def hours_from_text(text: str) -> Hours:
-    """Read `22:00-7:30` or `9-17`. Raises ValueError, with what would be right."""
+    """Parse `22:00-7:30` or `9-17`. Raises ValueError, which shows the expected format."""
     match = _HOURS.fullmatch(text.strip())
     if match is None:
         raise ValueError(f"must be hours like 22:00-07:00, not {text[:40]!r}")
@@ -52,37 +52,37 @@ def hours_from_text(text: str) -> Hours:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kept:
-    """What a node must know of its pause after a restart."""
+    """The pause state that survives a restart."""
 
     asked: bool = False
-    """By the owner."""
+    """The owner requested the pause."""
     until_unix_s: Annotated[float, Range(0.0)] | None = None
-    """When the owner's pause ends; None: when the owner says so."""
+    """When the owner's pause ends; None lasts until the owner resumes."""
     busy: bool = False
     """Other programs kept the machine busy."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What is looked at, every few seconds."""
+    """The inputs, sampled every few seconds."""
 
     now_s: float
-    """Of a clock that never goes back."""
+    """Monotonic time."""
     now_unix_s: float
     minute: int
-    """Of the local day, 0 to 1439."""
+    """Minute of the local day, 0 to 1439."""
     others_cores: float | None = None
     """How many cores other programs keep busy; None: not known."""
     on_battery: bool = False
 
 
 class Pausing:
-    """One node's pauses.
+    """One node's pause state.
 
     Args:
-      hours: when it may train; empty: at any time.
-      idle_load: cores that other programs may keep busy; None: any number.
-      kept: of the life before.
+      hours: when it may train; empty for any time.
+      idle_load: cores that other programs may keep busy; None for no limit.
+      kept: the state stored before a restart.
       battery: whether it may train without mains power.
     """
 
@@ -102,25 +102,25 @@ class Pausing:
         self._busy = kept.busy and idle_load is not None
         self._battery = battery
         self._unplugged_since_s: float | None = -math.inf
-        """A node that starts on battery, after a pause for example, rests at once."""
+        """A node that starts on battery, for example after a pause, pauses immediately."""
         self._other_since_s: float | None = None
-        """Since when the machine has looked other than `_busy` says."""
+        """Since when the observed load has contradicted `_busy`."""
 
     @property
     def kept(self) -> Kept:
-        """What has to be on disk before a pause counts."""
+        """The state to persist before a pause takes effect."""
         return Kept(asked=self._asked, until_unix_s=self._until_unix_s, busy=self._busy)
 
     def ask(self, until_unix_s: float | None) -> None:
-        """The owner wants the machine back."""
+        """Start a manual pause."""
         self._asked, self._until_unix_s = True, until_unix_s
 
     def take_back(self) -> None:
-        """The owner gives it again."""
+        """End a manual pause."""
         self._asked, self._until_unix_s = False, None
 
     def observe(self, facts: Facts) -> str | None:
-        """Take note of how it stands; return why this node rests, for people, or None when it may train."""
+        """Record the current state. Return the reason for pausing, or None if the node may train."""
         self._look_at_load(facts)
         if self._asked and self._until_unix_s is not None:
             left_s = self._until_unix_s - facts.now_unix_s
@@ -139,7 +139,7 @@ class Pausing:
         return None
 
     def _is_unplugged(self, facts: Facts) -> bool:
-        """Tell whether the machine has been without mains for a while; when the plug is back, that is over at once."""
+        """Return whether the machine has been on battery for a while. Plugging it in resets this at once."""
         if self._battery or not facts.on_battery:
             self._unplugged_since_s = None
             return False

@@ -1,4 +1,4 @@
-"""The outside world as the shells see it. Each port has one contract test suite that every implementation passes.
+"""The shells' interfaces to the outside world. All implementations of a port pass one contract suite.
 
 | port | real | for tests and the simulator |
 |---|---|---|
@@ -24,7 +24,7 @@ class StreamClosedError(Exception):
 
 
 class PeerUnreachableError(Exception):
-    """No stream could be opened. Worth a retry later; the reason is for people."""
+    """No stream could be opened. A later retry may succeed; the reason is for display."""
 
     def __init__(self, peer: PeerID, reason: str) -> None:
         super().__init__(f"peer {peer} cannot be reached: {reason}")
@@ -47,12 +47,12 @@ class Stream(Protocol):
 
     @property
     def origin(self) -> str:
-        """Where it comes from, for bounds: an IPv4 address or an IPv6 /64, the relay's when relayed; "" if unknown."""
+        """The source, for rate limits: an IPv4 address or IPv6 /64, the relay's if relayed; "" if unknown."""
         ...
 
     @property
     def relayed(self) -> bool:
-        """Carried by a third peer: such a stream also ends when a direct connection takes its place."""
+        """Whether a relay carries it. Such a stream also ends when a direct connection replaces it."""
         ...
 
     async def send_all(self, data: Buffer) -> None:
@@ -68,14 +68,14 @@ class Stream(Protocol):
         ...
 
     def readable(self) -> bool:
-        """Tell whether receive_some would return at once: bytes are here, or the peer has hung up. Never blocks.
+        """Return whether receive_some would return at once, with data or end of stream. Never blocks.
 
-        A stream that waits in a pool for its next request must not be: nobody was asked anything.
+        An idle pooled stream must not be readable, because no request is outstanding.
         """
         ...
 
     async def aclose(self) -> None:
-        """Hang up both directions at once. Safe to call twice, from a cancelled task too."""
+        """Close both directions at once. Safe to call twice, and from a cancelled task."""
         ...
 
 
@@ -84,14 +84,14 @@ StreamHandler: TypeAlias = Callable[[Stream], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """One message heard on a topic, from the peer that signed it."""
+    """One message received on a topic, with the peer that signed it."""
 
     peer: PeerID
     data: bytes
 
 
 class Host(Protocol):
-    """One node's presence in the network. All methods may raise PeerUnreachableError where a peer is named."""
+    """One node's network endpoint. Methods that take a peer may raise PeerUnreachableError."""
 
     @property
     def peer_id(self) -> PeerID: ...
@@ -101,13 +101,13 @@ class Host(Protocol):
         ...
 
     async def connect(self, address: str) -> PeerID:
-        """Dial one multiaddr that ends in /p2p/<PeerID> and return who answered."""
+        """Dial one multiaddr that ends in /p2p/<PeerID>, and return the connected peer."""
         ...
 
     async def disconnect(self, peer: PeerID) -> None: ...
 
     async def peers(self) -> Sequence[PeerID]:
-        """Peers with a live connection, in any order, ourselves left out."""
+        """The other peers with a live connection, in any order."""
         ...
 
     async def open_stream(self, peer: PeerID, protocol: str) -> Stream: ...
@@ -122,52 +122,52 @@ class Host(Protocol):
     async def publish(self, topic: str, data: bytes) -> None: ...
 
     def subscribe(self, topic: str) -> AbstractAsyncContextManager[AsyncIterator[Notice]]:
-        """Listen to what other peers publish on a topic. Late readers lose the oldest notices, never memory."""
+        """Receive what other peers publish on a topic. The buffer is bounded: slow readers lose the oldest."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class DirectoryRecord:
-    """One statement of one peer, already checked: signature, owner and expiry."""
+    """One peer's DHT record, with its signature, owner and expiry already verified."""
 
     peer: PeerID
     value: bytes
-    """msgpack; what is inside is the caller's to decode as untrusted."""
+    """msgpack, which the caller must decode as untrusted."""
     expires_s: float
     """Unix seconds."""
     issued_s: float = 0.0
-    """Unix seconds by the clock of its author."""
+    """Unix seconds by its author's clock."""
 
 
 class Directory(Protocol):
-    """A shared dictionary of short-lived signed records: key -> {PeerID: value}. Eventually consistent."""
+    """The DHT: short-lived signed records, key -> {PeerID: value}. Eventually consistent."""
 
     async def announce(self, key: str, value: bytes, lifetime_s: float) -> bool:
-        """Write our own record under `key`; a later one replaces it. True once another peer (or, alone, we) stored it.
+        """Publish or replace our record under `key`. True once another peer (or we, if alone) stored it.
 
-        Until `withdraw`, or until this node ends, the record is written again before it expires: `lifetime_s` (at most
-        600) is how long the others believe it after we have died.
+        It is renewed until `withdraw` or shutdown. `lifetime_s` (at most 600) is how long it stays
+        valid after this node dies.
         """
         ...
 
     async def withdraw(self, key: str) -> None:
-        """Replace our record by one that says we left. Best effort; expiry does the rest."""
+        """Replace our record with a tombstone. Best effort; the record expires anyway."""
         ...
 
     async def look_up(
         self, key: str, *, first: Callable[[Sequence[DirectoryRecord]], None] | None = None
     ) -> Sequence[DirectoryRecord]:
-        """Return every live record under `key`, sorted by PeerID. Never raises for bad records: they are dropped and counted.
+        """Return every live record under `key`, sorted by PeerID. Bad records are dropped and counted.
 
         Args:
-          first: told what the first peer had that holds anything, while the others are still being asked. Not told when nobody
-            holds anything.
+          first: called with the first non-empty response, while other peers are still being queried.
+            Not called if no peer has any record.
         """
         ...
 
 
 class Signer(Protocol):
-    """Our identity's private half."""
+    """Signs with our private key."""
 
     @property
     def peer_id(self) -> PeerID: ...

@@ -1,9 +1,9 @@
-"""How two members that cannot dial each other get a direct connection: a third one, connected to both, has both dial at once.
+"""NAT hole punching: a common peer makes two members that cannot dial each other dial simultaneously.
 
-A router lets in who answers a packet that went out. So the member that wants the connection asks a common peer to `introduce`
-it; that one tells the other end (`punch`) where it sees the first, and the first where it sees the other. By QUIC two dials
-that meet are a connection; by TCP only if one of the two can be dialled. A router that takes another port for each
-destination lets neither in: such a pair is relayed.
+A NAT admits replies to outgoing packets. So the initiator asks a common peer to `introduce` it, and that
+peer tells each end the other's observed address (the target through `punch`). Over QUIC, simultaneous
+dials connect; over TCP, only if one end is dialable. A symmetric NAT, which maps each destination to a
+different port, defeats this, and such a pair is relayed.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from murmura.protocols.untrusted import decode_untrusted
 INTRODUCE_SERVICE: Final = "introduce"
 PUNCH_SERVICE: Final = "punch"
 INTRODUCERS: Final = 2
-"""Asked at once: one may have just lost the other end."""
+"""Common peers asked concurrently, since one may have just lost the target."""
 
 Addresses = Annotated[tuple[Annotated[str, Size(1, 256)], ...], Size(0, 2)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ports:
-    """At which a node listens, 0 where it does not. Most routers keep the port of what comes out."""
+    """A node's listening ports, 0 if unused. Most NATs preserve the source port."""
 
     tcp: Annotated[int, Range(0, 65_535)] = 0
     quic: Annotated[int, Range(0, 65_535)] = 0
@@ -36,23 +36,23 @@ class Ports:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IntroduceRequest:
-    """Asks a common peer for a way to another one."""
+    """Asks a common peer for an introduction to another peer."""
 
     peer: PeerID
     ports: Ports
     again: bool = False
-    """The two are connected through others, and both hold back their calls for the attempt."""
+    """The pair is already relayed, and both ends pause their calls during the attempt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IntroduceReply:
     addresses: Addresses
-    """Where the common peer sees the other one, which is dialling by now."""
+    """The target's addresses as the common peer observes them. The target is already dialling."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PunchRequest:
-    """Tells a member who is about to dial it, and where to dial meanwhile."""
+    """Tells a member which peer is about to dial it, and where to dial that peer simultaneously."""
 
     peer: PeerID
     addresses: Addresses
@@ -65,7 +65,7 @@ class PunchReply:
 
 
 def ports_of(addresses: Iterable[str]) -> Ports:
-    """Return the ports at which a node listens, as its own addresses say; those of public ones count first."""
+    """Return a node's listening ports from its own addresses, preferring public ones."""
     tcp = quic = 0
     for address in sorted(addresses, key=is_public):
         if "/quic-v1" in address:
@@ -76,7 +76,7 @@ def ports_of(addresses: Iterable[str]) -> Ports:
 
 
 def addresses_at(seen: str, ports: Ports) -> tuple[str, ...]:
-    """Return where to dial a peer that is seen at the far end of a connection; nowhere when that has no IP address."""
+    """Return the addresses to dial for a connection's remote end; none if it has no IP address."""
     host = host_of(seen)
     if host is None:
         return ()
@@ -90,12 +90,12 @@ def addresses_at(seen: str, ports: Ports) -> tuple[str, ...]:
 
 
 def begins(one: PeerID, other: PeerID) -> bool:
-    """Whether of a relayed pair the first is to try again: two attempts at once would wait for each other."""
+    """Return whether the first of a relayed pair retries. Concurrent attempts would block each other."""
     return bytes(one) < bytes(other)
 
 
 def introduce_request_untrusted(message: Any) -> IntroduceRequest:
-    """Read what a member asks of a common peer. Raises RemoteProtocolError only, as do the others."""
+    """Decode an introduction request. Raises RemoteProtocolError only, like the other decoders."""
     return decode_untrusted(IntroduceRequest, message)
 
 
@@ -116,7 +116,7 @@ def punch_reply_untrusted(message: Any) -> PunchReply:
 
 
 def _check_plain(addresses: Sequence[str]) -> None:
-    """Let through an IP address and a port alone: no names to look up, and no way through others."""
+    """Accept only an IP address and a port: no DNS names and no relay circuits."""
     for address in addresses:
         port = None if address_problem(address) else port_of(address)
         if not port or address not in addresses_at(address, Ports(tcp=port, quic=port)):

@@ -1,6 +1,6 @@
-"""Whether others can dial this node: what it asks members, what they answer, and what follows from the answers.
+"""The `reach` service, which tests whether other peers can dial this node.
 
-The service `reach`. A member that is asked dials the asker back where it sees it, so nobody can be made to dial anybody else.
+A member dials back only the requester's observed address, so it cannot be made to dial a third party.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from murmura.protocols.untrusted import decode_untrusted
 
 REACH_SERVICE: Final = "reach"
 PORTS_MAX: Final = 4
-"""Dialled for one question; a node listens on one or two."""
+"""Maximum ports dialled per request. A node listens on one or two."""
 
 NO_WAY_IN: Final = (
     "no member of this run can be dialled: new peers cannot join, and lost"
@@ -27,24 +27,24 @@ NO_WAY_IN: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReachRequest:
-    """Asks a member to dial the asker back."""
+    """Asks a member to dial the requester back."""
 
     ports: Annotated[tuple[Annotated[int, Range(1, 65_535)], ...], Size(1, PORTS_MAX)]
-    """Of TCP, at which the asker believes that it can be reached."""
+    """The TCP ports on which the requester expects to be reachable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReachReply:
     reached: bool
-    """One of the ports took a connection."""
+    """One of the ports accepted a connection."""
     from_afar: bool
-    """The asker was seen at a public address; if not, both are in one house, and the answer says little about others."""
+    """The requester had a public address. If not, both share a LAN and the reply says little about others."""
     relays: bool
-    """This member relays for those who cannot be dialled."""
+    """This member relays for peers that cannot be dialled."""
 
 
 class Way(enum.Enum):
-    """How others get to a node, in the words of `status`."""
+    """How other peers reach a node, as `status` shows it."""
 
     DIRECT = "yes"
     MAPPED = "by port mapping"
@@ -54,11 +54,11 @@ class Way(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """What is known of it; `way` is None until a member has answered."""
+    """A node's known reachability. `way` is None until a member has replied."""
 
     way: Way | None = None
     relays: int = 0
-    """Members that were asked and relay for this node."""
+    """The number of queried members that relay for this node."""
     no_way_in: bool = False
     """No member of the run can be dialled from outside, as far as this one sees."""
 
@@ -66,12 +66,12 @@ class Reach:
 def reach_from(
     answers: Collection[ReachReply], *, mapped: bool, connected: Iterable[str] = ()
 ) -> Reach:
-    """Draw the conclusion. One who could dial us settles it; those from afar are believed before those in the house.
+    """Derive reachability. One successful dial suffices, and remote replies override those from the LAN.
 
     Args:
-      mapped: the router has given us the port at which others find us.
-      connected: addresses of those who have a connection of their own to us. Who cannot be dialled has dialled them, unless it was
-        both at once, which takes QUIC.
+      mapped: the router has mapped our public port.
+      connected: addresses of directly connected peers. An undialable node must have dialled them,
+        except by hole punching, which requires QUIC.
     """
     if not answers:
         return Reach()
@@ -85,10 +85,10 @@ def reach_from(
 
 
 def reach_request_untrusted(message: Any) -> ReachRequest:
-    """Read a question. Raises RemoteProtocolError only."""
+    """Decode a request. Raises RemoteProtocolError only."""
     return decode_untrusted(ReachRequest, message)
 
 
 def reach_reply_untrusted(message: Any) -> ReachReply:
-    """Read an answer. Raises RemoteProtocolError only."""
+    """Decode a reply. Raises RemoteProtocolError only."""
     return decode_untrusted(ReachReply, message)

@@ -1,14 +1,14 @@
-"""The directory record: what one peer states about itself under one key, signed, for a short time.
+"""DHT records: a peer's signed, short-lived statement about itself under one key.
 
-Rules of this file:
-- The sub-key a record is stored under is its owner's PeerID, and the PeerID contains the public key, so anybody can
-  check any record with nothing but the record and where it was found.
-- The signature also covers the hash of the key, which is all that a storing node knows of it: a record cannot be
-  moved to another key, and the name of a key is known only to those who look it up.
-- An owner's later statement has the higher sequence number *and* the later expiry. Readers order by the first; the
-  DHT, which lets the later expiry win, then agrees with them. `Author` keeps that promise, but never at the price of a
-  record that nobody accepts: clocks are set, forward and back.
-- The order of the checks is the order of their cost; each refusal has a name, so that it can be counted.
+Rules:
+- A record's sub-key is its owner's PeerID, which contains the public key, so any peer can verify a
+  record from just its bytes and its location.
+- The signature also covers the key's hash, which is all that a storing node knows of the key. A record
+  cannot be moved to another key, and only peers that look a key up know its name.
+- An owner's later statement has both a higher sequence number *and* a later expiry. Readers order by the
+  former and the DHT by the latter, so they agree. `Author` maintains this, unless a clock change in either
+  direction would make the record unacceptable.
+- Checks run cheapest first. Each refusal has a name, so that it can be counted.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from murmura.protocols.ports import DirectoryRecord, Signer, VerifySignature
 from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
 
 VALUE_BYTES_MAX: Final = 4096
-"""A statement is a few addresses and numbers; what is larger is fetched from the peer itself."""
+"""Enough for a few addresses and numbers. Larger data is fetched from the peer itself."""
 RECORD_BYTES_MAX: Final = VALUE_BYTES_MAX + 512
 """Value, PeerID, signature and times, with room to spare."""
 KEY_CHARACTERS_MAX: Final = 256
 LIFETIME_S_MAX: Final = 600.0
-"""A dead peer is listed no longer than this, whatever it wished."""
+"""Bounds how long a dead peer stays listed, whatever lifetime it requested."""
 HORIZON_S: Final = LIFETIME_S_MAX + 10.0
 """The furthest expiry that is accepted. The margin lets `Author` push a statement just past its predecessor."""
 SKEW_S_MAX: Final = 3.0
-"""How far two clocks may differ, as in hivemind's DHT; more shows in `status` and makes records be refused."""
+"""The tolerated clock skew, as in hivemind's DHT. More shows in `status`, and records are refused."""
 _CONTEXT: Final = "murmura/directory/1"
 _STEP_S: Final = 0.001
-"""By how much a statement must outlive the one it replaces: above the resolution of a double that holds unix time."""
+"""How much later a statement expires than its predecessor. Above a double's resolution at Unix time."""
 
 
 class Refusal(enum.StrEnum):
@@ -48,20 +48,20 @@ class Refusal(enum.StrEnum):
 
     TOO_LARGE = "too-large"
     MALFORMED = "malformed"
-    """Not the shape of a record, or stored in a way records never are."""
+    """Not a valid record, or not stored the way records are."""
     FOREIGN = "foreign"
     """Filed under a sub-key that is not its owner's PeerID."""
     EXPIRED = "expired"
     TOO_FAR = "too-far"
-    """It would expire beyond the horizon, or was issued in the future: a clock is wrong or somebody hoards."""
+    """It expires beyond the horizon or was issued in the future: a wrong clock, or storage abuse."""
     FORGED = "forged"
     """The owner did not sign this, or not for this key."""
     SUPERSEDED = "superseded"
-    """The owner has since said something newer."""
+    """The owner has since published a newer record."""
     FULL = "full"
-    """A storing node has given this owner, this key, or all of them together, as much room as it gives."""
+    """A storing node's quota for this owner, for this key or in total is exhausted."""
     TOO_OFTEN = "too-often"
-    """The peer that asked for it has made the storing node check as many records as it may."""
+    """The requesting peer has exceeded the storing node's rate limit on record verification."""
 
 
 class RecordRefusedError(RemoteProtocolError):
@@ -84,7 +84,7 @@ class Statement:
     sequence: Natural
 
     def supersedes(self, other: Statement) -> bool:
-        """True when this is the owner's later word."""
+        """Return whether this is the owner's later statement."""
         return (self.sequence, self.expires_s) > (other.sequence, other.expires_s)
 
 
@@ -97,7 +97,7 @@ class _Record:
 
 
 def run_key(run: RunID, topic: str) -> str:
-    """Name a key of one run. Every key that speaks of a run starts with its id, so runs cannot be mixed up."""
+    """Return a key scoped to one run. All such keys start with the run ID, so runs never collide."""
     return f"{run}/{topic}"
 
 
@@ -161,7 +161,7 @@ def is_of_now(statement: Statement, now_s: float) -> bool:
 
 
 def live_records(statements: Iterable[Statement], now_s: float) -> Sequence[DirectoryRecord]:
-    """Return what a reader sees: for each owner its newest word, unless it has left or the word has expired."""
+    """Return each owner's newest statement, unless it is a tombstone or has expired."""
     newest: dict[PeerID, Statement] = {}
     for statement in statements:
         known = newest.get(statement.owner)
@@ -192,7 +192,7 @@ class Author:
         return self._state(key, value, now_s, expires_s=now_s + lifetime_s)
 
     def withdraw(self, key: str, *, now_s: float) -> tuple[Statement, bytes] | None:
-        """Return the record that says we left, or None when nothing of ours can be listed under the key any more."""
+        """Return a tombstone, or None if no record of ours can still be listed under the key."""
         self._forget_unbelievable(now_s)
         last = self._last.get(key)
         if last is None or last.value is None:
@@ -223,9 +223,9 @@ class Author:
         return statement, raw
 
     def _forget_unbelievable(self, now_s: float) -> None:
-        """Drop what nobody can hold, so that it need not be outdone: what has expired, and what a clock that was ahead has signed.
+        """Forget records that no peer can hold: expired ones, and those signed while our clock was ahead.
 
-        To outdo the latter would mean to go on with its sequence numbers, and a restarted node begins below them.
+        Superseding the latter would continue their sequence numbers, and a restarted node starts below them.
         """
         self._last = {
             key: statement for key, statement in self._last.items() if is_of_now(statement, now_s)
@@ -233,7 +233,7 @@ class Author:
 
 
 def _check_bounds(statement: Statement, owner: bytes, now_s: float) -> None:
-    """Everything about a statement that costs nothing to check."""
+    """Run the cheap checks on a statement."""
     if statement.value is not None and len(statement.value) > VALUE_BYTES_MAX:
         raise RecordRefusedError(Refusal.TOO_LARGE, f"a value of {len(statement.value)} bytes")
     if statement.owner != owner:

@@ -1,7 +1,7 @@
-"""Whom a member relays for, and through whom it goes itself: decisions only.
+"""Relay policy: which circuits a member carries, and which relays it uses itself. No I/O.
 
-A *circuit* is one connection between two peers that a third one, the relay, carries because they cannot dial each other.
-Nothing is reserved: whoever is connected to a member can be reached through it.
+A *circuit* is a connection that a third peer, the relay, carries for two peers that cannot dial each
+other. There are no reservations: any peer connected to a member is reachable through it.
 """
 
 from __future__ import annotations
@@ -16,51 +16,48 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 
 RELAYS_MAX: Final = 8
-"""Asked at all for one peer. Members know each other's neighbours well enough that one of eight is connected to it."""
+"""Maximum relays tried per peer. Members are connected densely enough that one of eight reaches it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayLimits:
-    """What a volunteer carries for others, whatever they ask for."""
+    """Limits on the traffic that a volunteer relays for others."""
 
     circuits_max: int = 128
-    """Each takes two file descriptors here and two in p2pd; a node has some thousands."""
+    """Each takes two file descriptors here and two in p2pd; a node has a few thousand."""
     circuits_per_peer_max: int = 32
-    """As many as the members that one connects to by itself. Both ends of a circuit count."""
+    """Matches the number of members that a node connects to by itself. Both ends of a circuit count."""
     bytes_per_s_per_peer: float = 16 << 20
-    """More than most lines at home send; who sends faster is slowed down, not cut off."""
+    """Above most home uplinks. A faster sender is throttled, not disconnected."""
 
 
 class Verdict(enum.Enum):
-    """What a peer that asks for a circuit is told."""
+    """The response to a circuit request."""
 
     CARRIED = enum.auto()
     NOT_FOR_YOU = enum.auto()
-    """This node relays for nobody, or one of the two is no member of its run."""
+    """This node does not relay, or one of the two peers is not a member of its run."""
     FULL = enum.auto()
     NOT_CONNECTED = enum.auto()
-    """This node could not reach the other one either."""
+    """This node could not reach the target either."""
 
 
 class Circuits:
-    """Counts the open circuits of a relay and decides about further ones."""
+    """Counts a relay's open circuits, and admits new ones."""
 
     def __init__(self, limits: RelayLimits, *, relays: bool) -> None:
-        """
-        Args:
-          relays: False refuses everybody.
-        """
+        """With `relays` False, all requests are refused."""
         self._limits = limits
         self._relays = relays
         self._ends: Counter[PeerID] = Counter()
         self.open = 0
 
     def ask(self, source: PeerID, target: PeerID, *, members: bool, connected: bool) -> Verdict:
-        """Decide about one circuit, and count it if it is carried: `close` gives it back.
+        """Admit or refuse a circuit. An admitted one is counted until `close`.
 
         Args:
-          members: both have shown that they are in this node's run.
-          connected: there is a direct connection to the target. Who asks for others learns nothing from the answer.
+          members: both ends have proven that they are in this node's run.
+          connected: there is a direct connection to the target. The reply hides this from non-members.
         """
         if not self._relays or not members or source == target:
             return Verdict.NOT_FOR_YOU
@@ -88,13 +85,13 @@ class Circuits:
 def relays_between(
     one: PeerID, other: PeerID, connected: Iterable[PeerID], circuits: Iterable[str] = ()
 ) -> list[PeerID]:
-    """Return through whom to try to reach a peer, the first choice first.
+    """Return the relays to try for a peer, best first.
 
-    Each pair has an order of its own, the same at both ends, so that the pairs of a run spread over all who can relay.
+    Each pair has its own order, the same at both ends, which spreads a run's pairs over all relays.
 
     Args:
-      circuits: addresses by which the first one is connected through others. Who carries fewer of them comes first: a few pairs
-        that are left to chance load one relay twice as much as another.
+      circuits: the first peer's existing relayed addresses. Relays that carry fewer of them come
+        first: with few pairs, hashing alone loads one relay twice as much as another.
     """
     carried = Counter(
         address.partition("/p2p-circuit")[0].rpartition("/p2p/")[2] for address in circuits

@@ -1,4 +1,4 @@
-"""The first frame of a stream, and what a node says when it does not do what it was asked."""
+"""Handshake messages and error replies."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ Reason = Annotated[str, Size(0, 500)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hello:
-    """What the opener of a stream says first."""
+    """The first message from the opener of a stream."""
 
     wire_version: Annotated[int, Range(0, 65535)] = WIRE_VERSION
     software: Annotated[str, Size(0, 64)] = SOFTWARE_VERSION
     run: RunID | None = None
-    """None speaks of no run: asking for public status, or for the list of runs."""
+    """None for requests outside any run: the public status, or the list of runs."""
     role: Literal["member", "trainer", "visitor"] = "member"
     proof: Annotated[bytes, Size(0, 64)] = b""
-    """HMAC-SHA256 by the run key of a private run over both PeerIDs, the run and the protocol; empty for a public one."""
+    """HMAC-SHA256 of both PeerIDs, the run and the protocol under the run key; empty for a public run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +55,7 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ErrorReply:
-    """Why a request was not done: a code for programs and a sentence for people."""
+    """Why a request failed: a machine-readable code and a human-readable message."""
 
     code: ErrorCode
     reason: Reason

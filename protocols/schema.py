@@ -1,12 +1,13 @@
-"""Typed data in, typed data out: one checker for messages from the network and for files people write.
+"""Schema validation, shared by network messages and user-written files.
 
-A shape is a frozen dataclass; its annotations are the schema. `decode` builds one from plain data (what msgpack or
-TOML give) and `encode` returns plain data. Nothing is coerced except int to float; unknown and missing keys are
+A shape is a frozen dataclass, and its annotations are the schema. `decode` builds one from plain msgpack
+or TOML data, and `encode` does the reverse. Only int to float is coerced. Unknown and missing keys are
 errors that name the path. Decoders are compiled once per class, so a message costs a few microseconds.
 
-Supported: bool, int, float, str, bytes and their subclasses (PeerID, RunID), None, Literal, unions of those,
-tuple[X, ...], dict[str, X] (also int and bytes keys), nested dataclasses, unions of dataclasses told apart by their field `kind`, and `Annotated[X, Range | Size]` bounds.
-Every str, bytes, tuple and dict has a length bound, `SIZE_DEFAULT` unless it states its own.
+Supported: bool, int, float, str, bytes and their subclasses (PeerID, RunID), None, Literal, unions of
+those, tuple[X, ...], dict[str, X] (also int and bytes keys), nested dataclasses, unions of dataclasses
+tagged by their field `kind`, and `Annotated[X, Range | Size]` bounds. Every str, bytes, tuple and dict
+has a length bound, by default `SIZE_DEFAULT`.
 """
 
 from __future__ import annotations
@@ -22,17 +23,17 @@ from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, Union
 
 SIZE_DEFAULT: Final = 4096
-"""Items or bytes. Anything that needs more says so with Size and so shows it has been thought about."""
+"""In items or bytes. A field that needs more must declare it explicitly with Size."""
 
 T = TypeVar("T")
 Decoder: TypeAlias = Callable[[Any, str], Any]
 
 
 class SchemaError(ValueError):
-    """Data does not have its shape. `path` is where (`model.layers`), `problem` is what and what would be right."""
+    """Data does not match its schema. `path` is where (`model.layers`), `problem` what was expected."""
 
     def __init__(self, path: str, problem: str, hint: str = "") -> None:
-        """`hint` says how to put it right, when there is a guess."""
+        """`hint` optionally suggests a fix."""
         super().__init__(f"{path or 'the top level'}: {problem}")
         self.path = path
         self.problem = problem
@@ -258,9 +259,9 @@ def _union(choices: tuple[Any, ...]) -> Decoder:
 
 
 def _tagged_union(choices: list[type], *, optional: bool) -> Decoder:
-    """Choose by the text under `kind`; without one the first choice is meant.
+    """Select the variant by its `kind`, defaulting to the first.
 
-    A choice whose `kind` is any text, not a Literal, takes the kinds that no other choice has.
+    A variant whose `kind` is a str, not a Literal, takes all kinds that no other variant has.
     """
     by_kind: dict[str, Decoder] = {}
     others: Decoder | None = None
@@ -317,7 +318,7 @@ def _dataclass(shape: type) -> Decoder:
 
 
 def unknown_key(key: Any, known: tuple[str, ...], path: str = "") -> SchemaError:
-    """Return the error for a key that is none of `known`; a guess helps more than listing all of them."""
+    """Return the error for a key that is not in `known`, preferring a suggestion to a full list."""
     close = difflib.get_close_matches(key_text(key), known, n=1)
     hint = f"did you mean {close[0]}?" if close else f"known here: {', '.join(known)}"
     return SchemaError(_join(path, key_text(key)), "unknown key", hint)
@@ -347,7 +348,7 @@ def key_text(key: Any) -> str:
 
 
 def _name(data: Any) -> str:
-    """Say what was found in the words of the file, never the content itself."""
+    """Describe a value's type in the file format's terms, without revealing its content."""
     names: dict[type, str] = {
         bool: "true/false",
         int: "a whole number",

@@ -1,4 +1,4 @@
-"""Text of peers, run files and files' names as a terminal may be shown it: one place for all of them."""
+"""Makes text from peers, run files and file names safe to display in a terminal."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from typing import Any
 
 
 def shown(text: str) -> str:
-    """Spell out what would not be seen as it is: control characters, escape sequences, changes of direction."""
+    """Escape control characters, escape sequences and bidirectional overrides."""
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 def shown_lines(text: str) -> str:
-    """Do the same, and keep line breaks: for text of several lines that we have put together ourselves."""
+    """Like `shown`, but keep line breaks. For multi-line text that we assembled ourselves."""
     return "\n".join(shown(line) for line in text.split("\n"))
 
 
 def shown_all(data: Any) -> Any:
-    """Do the same to every text within plain data, keys included."""
+    """Apply `shown` to every string in plain data, including keys."""
     if isinstance(data, str):
         return shown(data)
     if isinstance(data, dict):

@@ -1,19 +1,19 @@
-"""How a newcomer gets the state of the part that it is to host: fetched, vouched for, brought up to date.
+"""State transfer to a joiner: it fetches its part's state, verifies it, and catches up.
 
-Rules of this file:
-  - It is fetched from the donors: replicas that were there when we were admitted, and still are.
-  - It is loaded when a record commits to its root. The record of the next step names the root of the state before it.
-  - After the last step of a run no record follows that could name a root: what was fetched is loaded without.
-  - When no donor is left, nobody can give the state again or vouch for it. What one of them signed for by sending it is
-    then loaded without, unless a record names another root: the alternative is that the part is lost, with the run.
-  - Steps that are committed meanwhile are kept, all of them or none, and applied after loading.
+Rules:
+  - The state comes from donors: replicas that were present at our admission, and still are.
+  - It is loaded once a record commits to its root. Each step's record has the root of the state before it.
+  - No record follows a run's last step, so that state is loaded unverified.
+  - With no donor left, no peer can resend the state or vouch for it. What a donor signed by sending it is
+    then loaded unverified, unless a record has another root. Otherwise the part, and the run, would be lost.
+  - Steps committed in the meantime are buffered, all or none, and applied after loading.
 
-| state | what ends it |
+| state | ends when |
 |---|---|
-| fetching | the bytes are here; or no donor gave them, and after a pause they are asked again |
-| waiting | a record names the root; or no donor is left |
-| loading | the end: the driver loads and applies what is kept |
-| given up | the end: whoever admits us does so anew, at the present step |
+| fetching | the bytes have arrived; if no donor delivers, they are retried after a delay |
+| waiting | a record has the root, or no donor is left |
+| loading | final: the driver loads the state and applies the buffered steps |
+| given up | final: we must be readmitted at the current step |
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _TRIES: Final = 5
 _PAUSE_S: Final = 0.5
 _KEPT_STEPS_MAX: Final = 256
 _KEPT_BYTES_MAX: Final = 1 << 30
-"""Of reduced gradients, while loading. A transfer that takes longer than these steps starts over."""
+"""The buffer for reduced gradients while loading. A transfer that overflows it starts over."""
 
 
 # --- events ---
@@ -42,17 +42,17 @@ _KEPT_BYTES_MAX: Final = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """The complete state is here, and is what its manifest says."""
+    """The complete state has arrived, and matches its manifest."""
 
     now_s: float
     donor: PeerID
-    """Who sent the manifest."""
+    """The sender of the manifest."""
     root: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class FetchBroken:
-    """No donor gave it."""
+    """No donor delivered the state."""
 
     now_s: float
     reason: str
@@ -60,7 +60,7 @@ class FetchBroken:
 
 @dataclass(frozen=True, slots=True)
 class DonorsLeft:
-    """Of the donors, these are still there."""
+    """These donors are still present."""
 
     now_s: float
     donors: Collection[PeerID]
@@ -68,7 +68,7 @@ class DonorsLeft:
 
 @dataclass(frozen=True, slots=True)
 class RootNamed:
-    """The step after the state we fetch was committed; `root` is empty when nobody vouched for the state before it."""
+    """The step after the fetched state was committed. `root` is empty if no member vouched for that state."""
 
     now_s: float
     root: bytes
@@ -99,12 +99,12 @@ class FetchFrom:
 
 @dataclass(frozen=True, slots=True)
 class LoadFetched:
-    """Load what was fetched, then apply what is `kept`, until nothing is left of it."""
+    """Load the fetched state, then apply the steps in `kept` until it is empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """This state cannot be had any more: ask to be admitted anew."""
+    """This state is no longer available: request readmission."""
 
     reason: str
 
@@ -120,12 +120,12 @@ class _Phase(enum.Enum):
 
 
 class StateFetch(Generic[StepT]):
-    """One admission on its way to a complete state.
+    """The state transfer for one admission.
 
     Args:
       donors: replicas of the part when we were admitted.
-      last: no step follows the one that we fetch the state of.
-      kept_bytes_max: how much of committed steps is kept in memory.
+      last: the fetched state is that of the run's last step.
+      kept_bytes_max: the limit on committed steps buffered in memory.
       disk_bytes_max: the same for steps on disk.
     """
 
@@ -142,7 +142,7 @@ class StateFetch(Generic[StepT]):
         self.wake_at_s = math.inf
         self._phase = _Phase.FETCHING
         self._donors = tuple(donors)
-        """Those still there."""
+        """The donors that are still present."""
         self._last = last
         self._refused: set[PeerID] = set()
         """Donors whose state is not the committed one."""
@@ -155,7 +155,7 @@ class StateFetch(Generic[StepT]):
 
     @property
     def given_up(self) -> bool:
-        """Nothing is kept any more: what would be loaded could never catch up."""
+        """Whether buffering has stopped, so that a loaded state could never catch up."""
         return self._phase is _Phase.GIVEN_UP
 
     @property
@@ -163,11 +163,10 @@ class StateFetch(Generic[StepT]):
         return self._phase is _Phase.WAITING
 
     def start(self, now_s: float) -> list[Effect]:
-        """Begin to fetch."""
+        """Start fetching."""
         return self._ask()
 
     def handle(self, event: Event[StepT]) -> list[Effect]:
-        """Take one event; return what to do."""
         if self._phase is _Phase.GIVEN_UP:
             return []
         match event:
@@ -229,7 +228,7 @@ class StateFetch(Generic[StepT]):
         return [LoadFetched()]
 
     def _refuse(self, now_s: float) -> list[Effect]:
-        """Whose root is wrong cannot be told: the members may have committed to a false one. Another donor may help."""
+        """Try another donor. Either root may be wrong: the members may have committed to a false one."""
         assert self._fetched is not None
         self._refused.add(self._fetched.donor)
         self._fetched, self._phase = None, _Phase.FETCHING

@@ -1,6 +1,6 @@
-"""What peers ask of each other's state: the service `state`. A piece of a model that one node holds is a *part*, by name.
+"""The `state` service. A *part* is a named piece of a model that one node holds.
 
-| part | what it is |
+| part | content |
 |---|---|
 | `stage/2` | a pipeline's stage: parameters and optimizer state |
 | `model` | the whole model of one peer |
@@ -21,9 +21,9 @@ Root: TypeAlias = Annotated[bytes, Size(32, 32)]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StateCall:
-    """Give me the manifest of a part's state (`chunk` None) or one chunk of it.
+    """Requests the manifest of a part's state (`chunk` None), or one chunk of it.
 
-    Tensors of the reply: uint8, flat. `version` None asks for the state as it is now, for an export.
+    The reply's tensors are flat uint8. `version` None requests the current state, for an export.
     """
 
     part: PartName

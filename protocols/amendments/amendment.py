@@ -83,11 +83,11 @@ class Phase:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Amendment:
     previous: Digest
-    """Of the amendment before, or the run id. It prevents replays, in this run and in others."""
+    """Hash of the previous amendment, or the run ID. It prevents replays, in this run and in others."""
     owner: PeerID
     """The key that signs the next amendment."""
     author: PeerID
-    """The node on which it was made. It begins the phase, unless another member has done so."""
+    """The node that created it. That node starts the phase, unless another member already has."""
     access: Access = field(default_factory=Access)
     phase: Phase | None = None
     """None if training continues as it is."""

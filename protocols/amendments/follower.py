@@ -1,7 +1,7 @@
 """The core that spreads a run's amendments, and decides when a node enters a new phase.
 
 Members tell each other the rank of their chain, and the one that is ahead sends its own. A node
-keeps training until it has the files of the new phase, so an owner who disappears stops nobody.
+keeps training until it has the files of the new phase, so an owner who disappears blocks no one.
 """
 
 from __future__ import annotations

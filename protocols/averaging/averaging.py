@@ -5,7 +5,7 @@ each key, a peer requests one round at a time, with a later version than the las
 
 1. The peer repeats Join to the round's rendezvous peer (`contacts`) until a group is formed. It
    skips a rendezvous peer that does not respond, and follows a hint to a higher-ranked one.
-2. The rendezvous peer forms groups (`meeting`). A round starts once all members have agreed, and a
+2. The rendezvous peer forms groups (`rendezvous`). A round starts once all members have agreed, and a
    peer agrees to the first group that it is offered.
 3. The group all-reduces, and agrees on which vectors are in the mean (`round`). After the first
    Begin, a peer joins no other round of this version, so no vector is counted twice.

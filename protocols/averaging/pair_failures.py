@@ -1,4 +1,4 @@
-"""Repeated pairwise failures ("quarrels"), for which either peer or their link may be at fault.
+"""Repeated pair failures, for which either peer or their link may be at fault.
 
 Each failure delays the whole group until one of the pair is left out. After `FAILURES` in a row,
 both therefore report Trouble as soon as a round starts, and a random one is left out at once. A

@@ -36,9 +36,7 @@ from murmura.protocols.core import Send
 from murmura.protocols.ids import PeerID
 
 GATHERINGS_MAX: Final = 64
-"""Concurrent meetings per rendezvous peer. Other peers choose keys and versions, so this is
-bounded.
-"""
+"""Concurrent gatherings per rendezvous peer. Bounded, because other peers choose keys and versions."""
 JOINED_MAX: Final = 512
 _CLOSED_MAX: Final = 256
 _SPREAD_SHARE: Final = 0.3
@@ -102,7 +100,7 @@ class Rendezvous:
         self._rendezvous: dict[_What, _Gathering] = {}
         self._groups: dict[bytes, _Group] = {}
         self._closed: dict[_What, float] = {}
-        """For each closed meeting, when its first peer arrived."""
+        """For each closed gathering, when its first peer arrived."""
         self._spread_s: dict[str, float] = {}
 
     @property
@@ -117,7 +115,7 @@ class Rendezvous:
 
     @property
     def held(self) -> int:
-        """Meetings and groups in memory."""
+        """Gatherings and groups in memory."""
         return len(self._rendezvous) + len(self._groups) + len(self._closed)
 
     def learn_spread(self, key: str, spread_s: float) -> None:
@@ -157,7 +155,7 @@ class Rendezvous:
         return [Send(peer, noted), *called]
 
     def _make_room(self, peer: PeerID) -> bool:
-        """Evict a meeting of the peer that is in the most, unless `peer` would be in as many."""
+        """Evict a gathering of the peer that is in the most, unless `peer` would be in as many."""
         counts = Counter(known for meeting in self._rendezvous.values() for known in meeting.joined)
         ((greedy, count),) = counts.most_common(1)
         if counts[peer] + 1 >= count:

@@ -2,11 +2,11 @@
 
 A node counts what it sees, and fills the gaps from other members' reports. Three rules apply:
 
-- What a member reports about itself never changes its accepted figure.
-- Reports cannot lower that figure, or raise it beyond the work that the run has room for.
-- Every figure has a position in the run, so work that is both seen and reported counts once.
+- What a member reports about itself never changes its accepted total.
+- Reports cannot lower that total, or raise it beyond what the run's progress allows.
+- Every total has a position in the run, so work that is both seen and reported counts once.
 
-The figures describe the lineage that this node is on. Reports must come from the same lineage.
+The totals describe the lineage that this node is on. Reports must come from the same lineage.
 """
 
 from __future__ import annotations

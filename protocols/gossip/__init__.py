@@ -1,1 +1,1 @@
-"""Gossip averaging: what each peer decides by itself. No torch, no clock, no IO."""
+"""Gossip averaging: each peer's local decisions. No torch, no clock, no I/O."""

@@ -25,7 +25,7 @@ class CatchingUp:
     parts: int = 0
     """The number of averages that must still be checked for harm."""
     knows_us: bool = True
-    """False while it refuses our pushes because the DHT has not named us to it."""
+    """False while it refuses our pushes because it has not found us in the DHT."""
     _epoch: int = -1
     _until: tuple[int, int] = (0, 0)
     """Our sequence number and the neighbour's."""

@@ -1,6 +1,6 @@
-"""What happens to the gossip core, and what it wants done. Tensors stay with the shell, under handles that it chose.
+"""Events and effects of the gossip core. Tensors stay with the shell, under handles that it chooses.
 
-Events and effects shared by all cores (Tick, Received, PeerDown, ContactsFound, DrainWanted, Send, Blame) are in
+Those shared by all cores (Tick, Received, PeerDown, ContactsFound, DrainWanted, Send, Blame) are in
 `protocols.core`.
 """
 
@@ -29,8 +29,9 @@ from murmura.protocols.ids import PeerID
 
 @dataclass(frozen=True, slots=True)
 class SnapshotTaken:
-    """The model was copied. Not finite by the same measure as ModelArrived, or its neighbours would blame us; the copy was
-    thrown away then."""
+    """The model was copied. A non-finite copy is discarded, by the same test as in ModelArrived, since
+    neighbours would blame us for it.
+    """
 
     now_s: float
     sequence: int
@@ -39,7 +40,7 @@ class SnapshotTaken:
 
 @dataclass(frozen=True, slots=True)
 class Averaged:
-    """Our model is now the average. `refused`: whose models were left out for their variance."""
+    """Our model is now the average. `refused` lists the senders rejected by the variance check."""
 
     now_s: float
     part: int
@@ -56,18 +57,19 @@ class RolledBack:
 
 @dataclass(frozen=True, slots=True)
 class ModelArrived:
-    """A push came in whole. Its numbers are held under `handle` until AnswerPush refuses it, or DropModel or an
-    average that has been done lets it go."""
+    """A complete push arrived. Its parameters are held under `handle` until AnswerPush refuses it, or
+    DropModel or a completed average releases it.
+    """
 
     now_s: float
     peer: PeerID
     push: Push
     handle: int
     elements: int
-    """Numbers in its body."""
+    """The number of elements in its body."""
     dtype_right: bool
     finite: bool
-    """No number, and no tensor's variance, is infinite or NaN."""
+    """All elements and all tensor variances are finite."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +81,7 @@ class PushAnswered:
 
 @dataclass(frozen=True, slots=True)
 class PushFailed:
-    """Nobody knows whether the push arrived. `busy`: the peer said so, which shows that it lives."""
+    """The push may or may not have arrived. `busy`: the peer replied that it is busy, so it is alive."""
 
     now_s: float
     call: int
@@ -101,7 +103,7 @@ class OfferFailed:
 
 @dataclass(frozen=True, slots=True)
 class ModelFetched:
-    """A neighbour's whole model is here, with the bytes that it signed, and was tried on a batch of ours."""
+    """A neighbour's whole model was fetched, matches its signature, and was evaluated on a local batch."""
 
     now_s: float
     peer: PeerID
@@ -109,12 +111,12 @@ class ModelFetched:
     finite: bool
     loss: float
     own_loss: float
-    """Of our independent start on the same batch."""
+    """The loss of our independent initialization on the same batch."""
 
 
 @dataclass(frozen=True, slots=True)
 class ModelFailed:
-    """It could not be fetched, or was not what the neighbour signed (the shell has blamed it then)."""
+    """The fetch failed, or the model did not match its signature (the shell then blames the sender)."""
 
     now_s: float
     peer: PeerID
@@ -138,9 +140,9 @@ class TrainBatch:
 
 @dataclass(frozen=True, slots=True)
 class TakeSnapshot:
-    """Copy the model; answer SnapshotTaken. A finite copy is what pushes send and what a roll-back returns to.
+    """Copy the model; answer SnapshotTaken. A finite copy is what pushes send and rollbacks restore.
 
-    The copy before it is needed only by the pushes of it that are still on their way.
+    The previous copy is needed only until its in-flight pushes end.
     """
 
     sequence: int
@@ -148,10 +150,10 @@ class TakeSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class AverageModels:
-    """Average the models of these handles into this part of ours, release them, answer Averaged.
+    """Average the models under these handles into this part of ours, release them, answer Averaged.
 
-    The average is of what was pushed: of ours as it was in the last snapshot (and was averaged since), to which the batches
-    trained since are then added (swarm.gossip.arithmetic.average_).
+    Our input is the last snapshot plus any averages since. The updates of the batches trained since
+    that snapshot are then added on top (`swarm.gossip.arithmetic.average_`).
     """
 
     part: int
@@ -163,19 +165,19 @@ class AverageModels:
 
 @dataclass(frozen=True, slots=True)
 class RollBack:
-    """Return to the last good snapshot, or to the initial weights before the first; answer RolledBack.
+    """Restore the last good snapshot, or the initial weights if there is none; answer RolledBack.
 
-    The optimizer starts anew: its moments have seen the numbers that were not finite.
+    The optimizer is reset, because its moments have absorbed non-finite values.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class AdoptModel:
-    """Our model is the one under this handle from now on. Done before any later work; no answer."""
+    """Replace our model with the one under this handle, before any later work. No answer."""
 
     handle: int
     trained: int
-    """Batches behind it: where we go on in the schedule of the learning rate."""
+    """The batches it was trained on, which is where the learning rate schedule resumes."""
 
 
 # --- effects: everything else, at any time ---
@@ -192,7 +194,7 @@ class PushModel:
 
 @dataclass(frozen=True, slots=True)
 class AnswerPush:
-    """Answer the push that came with this handle. Unless it was taken, its numbers can go."""
+    """Reply to the push with this handle. Unless it was accepted, its parameters can be freed."""
 
     handle: int
     answer: PushAnswer
@@ -200,7 +202,7 @@ class AnswerPush:
 
 @dataclass(frozen=True, slots=True)
 class DropModel:
-    """The numbers under this handle are not needed any more."""
+    """Free the parameters under this handle."""
 
     handle: int
 
@@ -214,7 +216,7 @@ class AskOffer:
 
 @dataclass(frozen=True, slots=True)
 class FetchModel:
-    """Fetch the offered snapshot; check signature, root, layout; try it on a batch. Answer ModelFetched or ModelFailed."""
+    """Fetch the offer, verify signature, root and layout, evaluate it; answer ModelFetched or ModelFailed."""
 
     peer: PeerID
     offer: ModelOffer

@@ -1,26 +1,26 @@
-"""One peer of a gossip run: trains, pushes to its neighbours, averages what they push. Nobody waits for anybody.
+"""The gossip core: a peer trains, pushes to its neighbours and averages their pushes, asynchronously.
 
 Rules:
-  - One job at a time is done on our model (a batch, a snapshot, an average); pushes go on beside it, from snapshots.
-  - After `batches` batches, and the averages that are due, a snapshot is taken and pushed. One push is on its way per neighbour, and one more is owed,
-    which will be of the newest snapshot: a slow neighbour gets fewer models, and holds up and stores nothing.
-  - A part is averaged between two batches, when `buffer_share` of the live neighbours have sent it, or when
-    `average_after_batches` have passed since its last average and one model is here.
-  - A model is averaged once. A later one of the same sender replaces it; one that is not later is refused.
-  - A neighbour that is far behind when we meet it first catches up (`catching_up`).
-  - Whatever is not finite is refused at arrival. What became so here is rolled back, and was in no snapshot.
+  - One job (batch, snapshot or average) runs on our model at a time. Pushes run alongside, from snapshots.
+  - After `batches` batches and any due averages, a snapshot is pushed. Each neighbour has one push in flight
+    and one pending, of the newest snapshot: a slow one gets fewer models, and blocks and queues nothing.
+  - A part is averaged between batches once `buffer_share` of the live neighbours have sent it, or once
+    `average_after_batches` have passed since its last average and at least one model has arrived.
+  - Each model is averaged once. A newer one from the same sender replaces it; any other is refused.
+  - A neighbour that is far behind at first contact catches up before it is averaged in (`catching_up`).
+  - Non-finite models are refused on arrival. If ours becomes non-finite, it is rolled back, never pushed.
   - A peer whose training diverges halts (`Divergence`).
 
 | state | work on the model | pushes | arrivals |
 |---|---|---|---|
-| starting (`Joiner`) | none | none | taken |
-| training | batches, snapshots, averages | yes | taken |
+| starting (`Joiner`) | none | none | accepted |
+| training | batches, snapshots, averages | yes | accepted |
 | finished (all batches done) | none; its model can still be fetched | the last snapshot | refused |
-| leaving | ends the job it is in | those on their way end | refused |
+| leaving | finishes the current job | those in flight finish | refused |
 
-The shell drives it (`swarm.driver`): events in, effects out, in order. It keeps tensors under handles, answers each
-job with its event, bounds the body of a frame, and answers OfferWanted from `offer`. `takes_from` says whose models the
-core would take; the simulator's link lets no other body through, the shell lets whoever is in the run send one.
+The shell (`swarm.driver`) feeds in events and executes effects in order. It holds tensors under handles,
+answers each job with its event, bounds frame bodies, and answers OfferWanted from `offer`. The simulator
+delivers bodies only from peers that `takes_from` accepts; the shell allows them from any member of the run.
 """
 
 from __future__ import annotations
@@ -74,11 +74,11 @@ from murmura.protocols.gossip.topology import Topology
 from murmura.protocols.ids import PeerID
 
 ROLLBACKS_MAX: Final = 3
-"""In a row; then a neighbour's model is wanted, since our last good one leads nowhere."""
+"""After this many consecutive rollbacks, give up on our last snapshot and fetch a neighbour's model."""
 _LOOK_S: Final = 5.0
-"""Between two looks in the directory that strangers can cause."""
+"""Minimum interval between DHT lookups triggered by unknown peers."""
 _DRAIN_S: Final = 10.0
-"""What pushes on their way have to end when we leave."""
+"""Time allowed for in-flight pushes to finish when we leave."""
 
 JobDone: TypeAlias = Trained | SnapshotTaken | Averaged | RolledBack
 _ANSWER_TO: Final[dict[type[GossipEffect], type[JobDone]]] = {
@@ -92,13 +92,13 @@ class Gossip:
     """The core of mode `gossip`.
 
     Args:
-      seed: the run's; with the PeerIDs it gives the graph.
-      epoch: must be larger than in any earlier life of this PeerID: milliseconds since 1970 will do.
-      steps: batches to train; None is without end.
-      founds: we begin the run, so nobody is asked for a model.
-      trained: batches behind the model that we still have from an earlier life; then nobody is asked either.
-      joins: that model is what the run began from, so others may have gone on: they are asked.
-      averages: in that model.
+      seed: the run's seed, which together with the PeerIDs determines the graph.
+      epoch: must exceed that of any earlier process with this PeerID, e.g. Unix milliseconds.
+      steps: batches to train; None for no limit.
+      founds: we create the run, so no peer is asked for a model.
+      trained: the batch count of a model restored after a restart; no peer is asked then either.
+      joins: that model is the run's initial one, so others may be ahead and are asked.
+      averages: the number of averages in that model.
       halts: see `Divergence`.
       has_data: without data a peer never trains, and looks for a final model until it has one.
       waits: the first batch strictly requires `neighbours_to_start`.
@@ -135,15 +135,15 @@ class Gossip:
             own, Topology(spec.neighbours, degree=spec.degree, seed=seed)
         )
         self._followed = 0
-        """Up to which version of the neighbourhood the inbox has followed."""
+        """The neighbourhood version that the inbox was last updated to."""
         self._pushes = Pushes(self.neighbourhood, layout)
         self._inbox = Inbox(self._parts)
         self._joiner: Joiner | None = None
         self._epoch = epoch
         self._sequence = 0
-        """Of the newest snapshot. It never starts anew, so that it names one snapshot also to the shell."""
+        """The newest snapshot's number. It is never reset, so it is also unique for the shell."""
         self._has_snapshot = False
-        """Of this epoch."""
+        """Whether the current epoch has a snapshot."""
         self._trained = trained
         self._averages = averages
         self._since_snapshot = int(self.finished)  # a resumed final model is offered, too
@@ -151,10 +151,10 @@ class Gossip:
         self._awaited: type[JobDone] | None = None
         """The event that ends the job in progress."""
         self._rollbacks = 0
-        """In a row, without a good snapshot between."""
+        """Consecutive rollbacks without a good snapshot in between."""
         self.divergence = Divergence(halts=halts)
         self._train_at_s = -math.inf
-        """No batch begins before."""
+        """The earliest start of the next batch."""
         self._look_at_s = -math.inf
         self._leave_by_s: float | None = None
         self._left = False
@@ -163,7 +163,6 @@ class Gossip:
 
     @property
     def wake_at_s(self) -> float:
-        """When it wants its next Tick."""
         if self._left:
             return math.inf
         joiner = self._joiner.wake_at_s if self._joiner is not None else math.inf
@@ -174,13 +173,13 @@ class Gossip:
 
     @property
     def _job_due_s(self) -> float:
-        """When the next batch may begin, while nothing but the pace holds it up."""
+        """When the next batch may start, if only the rate limit delays it."""
         idle = self._awaited is None and self._joiner is None and not self.divergence.halted
         return self._train_at_s if idle and not self.finished and self._may_begin() else math.inf
 
     @property
     def status(self) -> PeerStatus:
-        """How far our model is."""
+        """Our model's training progress."""
         return PeerStatus(
             epoch=self._epoch,
             sequence=self._sequence,
@@ -190,7 +189,7 @@ class Gossip:
 
     @property
     def offer(self) -> PeerStatus | None:
-        """What can be fetched from us: the newest snapshot. None: nothing yet."""
+        """The newest snapshot that peers can fetch from us, or None."""
         return self.status if self._has_snapshot and self._joiner is None else None
 
     @property
@@ -220,20 +219,19 @@ class Gossip:
         return self._inbox.total()
 
     def takes_from(self, peer: PeerID) -> bool:
-        """Tell whether a frame of this peer may have a body at all: it is a neighbour, or may be one once it is heard."""
+        """Return whether this peer may send a frame body: it is a neighbour, or may become one again."""
         return peer in self.neighbourhood.current or self.neighbourhood.is_out(peer)
 
     # --- driving it ---
 
     def start(self, now_s: float) -> Sequence[GossipEffect]:
-        """Begin. Who founds the run, or has a model, trains at once; others look for a model first."""
+        """Start training if we create the run or have a model. Otherwise look for a model first."""
         if self._has_model:
             return self._next_job(now_s)
         self._joiner = self._new_joiner(now_s, insist=False)
         return []
 
     def handle(self, event: GossipEvent) -> Sequence[GossipEffect]:
-        """Take one event and say what is to be done, in this order."""
         if self._left:
             return self._after_leaving(event)
         match event:
@@ -302,7 +300,7 @@ class Gossip:
         return [*effects, *self._started(event.now_s)]
 
     def _started(self, now_s: float) -> list[GossipEffect]:
-        """Go on to train, once there is a model."""
+        """Start training once a model is available."""
         joiner = self._joiner
         if joiner is None or not joiner.done:
             return []
@@ -318,7 +316,7 @@ class Gossip:
         return self._next_job(now_s)
 
     def _new_epoch(self) -> None:
-        """Our model does not follow from the one before."""
+        """Start a new epoch, because our model does not derive from the previous one."""
         self._epoch += 1
         self._has_snapshot = False
         self._since_snapshot = 0
@@ -369,11 +367,11 @@ class Gossip:
         return [*effects, *self._next_job(event.now_s)]
 
     def _next_job(self, now_s: float) -> list[GossipEffect]:
-        """Say what to do with the model now: average it, copy it for pushes, or train it.
+        """Choose the next job on the model: average, snapshot or train, in that priority.
 
-        In this order: what came during a batch is in the very next push, so news travels on after half a batch and not after
-        one and a half. That is why the average is of the model as it was pushed last, with the newest batches on top
-        (`swarm.gossip.arithmetic.average_`); averaged themselves, they would count `own_share` in what is pushed.
+        A model received during a batch is thus in the very next push, and spreads after half a batch, not
+        one and a half. This is why we average the last pushed model and add the newest batches on top
+        (`swarm.gossip.arithmetic.average_`): if averaged too, they would be pushed scaled by `own_share`.
         """
         if self._awaited is not None or self._joiner is not None:
             return []
@@ -443,7 +441,7 @@ class Gossip:
         return [*effects, *self._rewired(event.now_s)]
 
     def _judge(self, event: ModelArrived) -> tuple[Verdict, int | None]:
-        """Say what becomes of a model, and which one it replaces. The first check that fails counts."""
+        """Return the verdict on a model, and the one it replaces. The first failing check decides."""
         push = event.push
         if self._leave_by_s is not None:
             return "draining", None
@@ -481,7 +479,7 @@ class Gossip:
         return self._has_snapshot and self._leave_by_s is None and self._joiner is None
 
     def _rewired(self, now_s: float) -> list[GossipEffect]:
-        """Follow a change of the neighbours: drop what is not theirs, push to the new ones, go on starting."""
+        """Handle a neighbour change: drop former ones' models, push to new ones, continue joining."""
         effects: list[GossipEffect] = []
         if self._followed != self.neighbourhood.version:
             self._followed = self.neighbourhood.version
@@ -520,7 +518,7 @@ class Gossip:
         return [*dropped, Left()]
 
     def _after_leaving(self, event: GossipEvent) -> list[GossipEffect]:
-        """Only what came late needs an answer."""
+        """After leaving, only late arrivals need a reply."""
         if isinstance(event, ModelArrived):
             return [AnswerPush(event.handle, PushAnswer("draining"))]
         if isinstance(event, ModelFetched):

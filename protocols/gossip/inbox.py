@@ -1,6 +1,6 @@
-"""The models that wait to be averaged: at most one per part and neighbour, whatever is sent.
+"""Buffers for received models awaiting averaging: at most one per part and neighbour.
 
-A part is averaged by itself: a push of a quarter of the tensors is one of four parts, and each has its own buffer.
+Each part has its own buffer and is averaged separately. Pushing a quarter of the tensors gives four.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ from murmura.protocols.gossip.messages import Push, Verdict
 from murmura.protocols.ids import PeerID
 
 REPLACED_MAX: Final = 16
-"""Models of one sender and part that are looked at between two batches of ours. A peer sixteen times faster than we is
-likely; beyond it we would spend more on its models than on our own."""
+"""Maximum models examined per sender and part between two of our batches. A peer 16 times faster is
+plausible; beyond that we would spend more time on its models than on our own.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A model that waits."""
+    """A buffered model."""
 
     handle: int
     age: tuple[int, int]
@@ -29,7 +30,7 @@ class Held:
 class _Sender:
     newest: tuple[int, int]
     looked_at: int = 0
-    """Since our last batch."""
+    """Models examined since our last batch."""
 
 
 class Inbox:
@@ -40,7 +41,7 @@ class Inbox:
         self._senders: dict[tuple[PeerID, int], _Sender] = {}
 
     def offer(self, peer: PeerID, push: Push, handle: int) -> tuple[Verdict, int | None]:
-        """Take a checked model of a neighbour, if it is new. Also returns the handle that it replaces."""
+        """Buffer a neighbour's validated model if it is new. Also returns the handle that it replaces."""
         sender = self._senders.get((peer, push.part))
         if sender is None:
             sender = self._senders[peer, push.part] = _Sender((-1, -1))
@@ -56,7 +57,7 @@ class Inbox:
         return "taken", replaced.handle if replaced is not None else None
 
     def batch_done(self) -> None:
-        """Look at models again of those who sent too many."""
+        """Reset the per-sender rate limits."""
         for sender in self._senders.values():
             sender.looked_at = 0
 
@@ -76,10 +77,10 @@ class Inbox:
     def keep_only(
         self, peers: Collection[PeerID], known: Collection[PeerID] | None = None
     ) -> list[int]:
-        """Let go of the models of who is no neighbour any more; return their handles.
+        """Drop the models of former neighbours, and return their handles.
 
-        What was newest of a peer is remembered as long as it is `known` (None: as long as it is a neighbour): it may be a
-        neighbour again, and then an old model is still old.
+        A peer's newest position is remembered while it is `known` (None: while it is a neighbour), so
+        that its old models are still refused if it becomes a neighbour again.
         """
         remembered = peers if known is None else known
         for key in [key for key in self._senders if key[0] not in remembered]:

@@ -1,14 +1,14 @@
-"""How a peer gets its first model: from a neighbour, or independently when it is among the first.
+"""How a peer gets its first model: from a neighbour, or by independent initialization if it is early.
 
-Independent starts average well (that is what the variance correction is for), so they are also what is left when no
-neighbour can give a model. A fetched model is refused when it is worse on a batch of ours than our own untrained one:
-that shows a model of zeros, of noise, or turned around, and costs one batch.
+Variance correction lets independent initializations average well, so they are also the fallback when
+no neighbour can supply a model. A fetched model is refused if it does worse on a local batch than our
+untrained one. At the cost of one batch, that catches zeroed, random and sign-flipped models.
 
-| state | what happens |
+| state | action |
 |---|---|
 | looking | no contacts yet: wait `CONTACTS_WAIT_S` for the first neighbour, then start independently |
-| asking | up to `ASKED_MAX` neighbours say how often their model was averaged |
-| fetching | one of those averaged often enough, or trained long enough, sends its model; whoever fails is not asked again |
+| asking | up to `ASKED_MAX` neighbours report how often their model was averaged |
+| fetching | one with enough averages or batches sends its model; one that fails is not asked again |
 | done | |
 """
 
@@ -48,11 +48,11 @@ def offer_wait_s(parameters: int) -> float:
 
 
 class Joiner:
-    """The way to a first model. Ends with `done`; `independent` says how.
+    """Obtains a first model. Ends with `done`; `independent` tells how.
 
     Args:
-      averages_wanted: a neighbour's model is a start when it has been averaged so often.
-      insist: somebody's trained model is wanted, since our own has failed (non-finite again and again).
+      averages_wanted: adopt a neighbour's model once it has been averaged this many times.
+      insist: require a trained model, because our own repeatedly became non-finite.
       trained_min: only a model with this many batches will do.
     """
 
@@ -73,7 +73,7 @@ class Joiner:
         self._averages_wanted = 0 if insist or trained_min else averages_wanted
         self._rng = rng
         self._asked: set[PeerID] = set()
-        """Ever. Who failed us is not asked again."""
+        """Every peer asked so far. One that failed is not asked again."""
         self._waiting: set[PeerID] = set()
         self._offers: dict[PeerID, ModelOffer] = {}
         self._fetching: PeerID | None = None
@@ -81,11 +81,11 @@ class Joiner:
         self.done = False
         self.independent = False
         self.adopted: tuple[PeerID, ModelOffer] | None = None
-        """Whose model we have."""
+        """The source and offer of the adopted model."""
         self.wake_at_s = now_s + CONTACTS_WAIT_S
 
     def tick(self, now_s: float, neighbours: Collection[PeerID]) -> list[GossipEffect]:
-        """Go on: ask, choose, or give up waiting."""
+        """Ask neighbours, choose an offer, or time out."""
         if self.done or self._fetching is not None:
             return []
         if now_s < self.wake_at_s and (self._waiting or not neighbours):
@@ -95,7 +95,7 @@ class Joiner:
         return self._ask(now_s, neighbours)
 
     def alone(self) -> None:
-        """Start independently: nobody else is there."""
+        """Start independently, because there are no other peers."""
         self.done = self.independent = True
         self.wake_at_s = math.inf
 
@@ -120,7 +120,7 @@ class Joiner:
         return self.tick(now_s, neighbours)
 
     def fetched(self, event: ModelFetched, neighbours: Collection[PeerID]) -> list[GossipEffect]:
-        """Adopt a neighbour's model, unless it is worse than none."""
+        """Adopt a neighbour's model, unless it is worse than an untrained one."""
         if self.done or self._fetching != event.peer:
             return [DropModel(event.handle)]
         if not event.finite or not event.loss <= event.own_loss:
@@ -135,8 +135,9 @@ class Joiner:
 
     @property
     def trained(self) -> int:
-        """How many batches are behind the model that we adopt, as neighbours claim: the lower median of all that offered
-        one, so that one liar among several cannot end our training before it began."""
+        """The batch count to assume for the adopted model: the lower median of all offers, so that one
+        Byzantine peer among several cannot end our training before it starts.
+        """
         claims = [offer.trained for offer in self._offers.values() if offer.root]
         return max(self._trained_min, statistics.median_low(claims or [0]))
 
@@ -153,7 +154,7 @@ class Joiner:
         return [AskOffer(peer) for peer in chosen]
 
     def _choose(self, now_s: float, neighbours: Collection[PeerID]) -> list[GossipEffect]:
-        """Fetch from one of those whose model is worth it. Which one is drawn: counts are only claims."""
+        """Fetch one of the eligible models, chosen at random because the counts are unverified."""
         self._waiting.clear()
         trained_alone = max(LEAD_MIN, _BATCHES_PER_AVERAGE * self._averages_wanted)
         good = sorted(

@@ -1,12 +1,12 @@
-"""What peers of a gossip run say to each other. Everything here is small; tensors travel in the body of a call.
+"""Messages of a gossip run. All are small; tensors travel in the body of a call.
 
-| service | request, body | answer, body |
+| service | request, body | reply, body |
 |---|---|---|
-| `gossip` | Push, the part's numbers as one flat tensor | PushAnswer |
+| `gossip` | Push, the part's parameters as one flat tensor | PushAnswer |
 | `gossip` | OfferWanted | ModelOffer (the bytes are then fetched as a snapshot, by their root) |
 | `gossip` (cast) | Leaving | |
 
-Tags are part of the wire form: adding a message adds a tag, an old tag never changes its meaning.
+Tags are part of the wire format: a new message gets a new tag, and a tag never changes its meaning.
 """
 
 from __future__ import annotations
@@ -39,35 +39,35 @@ Verdict: TypeAlias = Literal[
 
 @dataclass(frozen=True, slots=True)
 class Push:
-    """A part of the sender's model. The run is not named here: the stream's handshake did."""
+    """A part of the sender's model. The stream's handshake has already identified the run."""
 
     epoch: Natural
-    """Rises whenever the sender's model did not follow from the one before: a start, a fetched model, a roll-back."""
+    """Increases when the sender's model is replaced: at a start, a fetch or a rollback."""
     sequence: Natural
-    """Which snapshot; rises."""
+    """The snapshot's number, which only increases."""
     part: PartIndex
     layout: Digest
-    """Hash of the model's tensor names, shapes and dtypes, and how they are cut in parts."""
+    """Hash of the model's tensor names, shapes and dtypes, and of their split into parts."""
     trained: Natural
-    """Batches behind this model."""
+    """Batches that this model was trained on."""
     averages: Natural
 
     @property
     def age(self) -> tuple[int, int]:
-        """Of two models of one sender the one with the larger is the newer."""
+        """Sort key for one sender's models: larger is newer."""
         return self.epoch, self.sequence
 
 
 @dataclass(frozen=True, slots=True)
 class PushAnswer:
-    """What became of a push."""
+    """The outcome of a push."""
 
     verdict: Verdict
 
 
 @dataclass(frozen=True, slots=True)
 class OfferWanted:
-    """Newcomer -> neighbour: which model could I start from?"""
+    """Joiner -> neighbour: requests a model to start from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,14 +81,14 @@ class ModelOffer:
     averages: Natural
     """0 also when the peer has no model yet."""
     root: Annotated[bytes, Size(0, 32)]
-    """Of the snapshot's manifest; empty when there is nothing to fetch."""
+    """Hash of the snapshot's manifest; empty if there is nothing to fetch."""
     signature: Annotated[bytes, Size(0, 64)]
-    """Ed25519 by this peer over `signed_bytes`: who spread a bad model can be named to others."""
+    """This peer's Ed25519 signature of `signed_bytes`, which makes a bad model attributable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leaving:
-    """Peer -> neighbours: I leave; take somebody else."""
+    """Peer -> neighbours: I am leaving, so choose another neighbour."""
 
 
 Message: TypeAlias = Push | PushAnswer | OfferWanted | ModelOffer | Leaving
@@ -105,6 +105,6 @@ decode_message_untrusted = _CODEC.decode_untrusted
 
 
 def signed_bytes(run: RunID, peer: PeerID, offer: ModelOffer) -> bytes:
-    """Return what the signature of an offer covers: every field but itself, the run and who offers."""
+    """Return what the signature of an offer covers: all other fields, the run and the sender."""
     fields = [offer.epoch, offer.sequence, offer.layout, offer.trained, offer.averages, offer.root]
     return bytes(msgpack.packb(["murmura gossip model", bytes(run), bytes(peer), *fields]))

@@ -1,9 +1,9 @@
-"""Who our neighbours are: those the graph names among the peers that live.
+"""Tracks our neighbours: the topology applied to the live peers.
 
-A peer is out of the graph while it is taken for dead: two pushes in a row failed, the transport lost it, or it said
-that it leaves. It is back when it is heard, or when its time out is over and the directory still names it; then the
-next failure doubles the time. Two ends may disagree for as long as a record stays in the directory: then one of them
-refuses the other's pushes, which is waited out and no fault.
+A peer is excluded while presumed dead: two consecutive pushes failed, the transport lost it, or it
+announced that it leaves. It returns on any message, or when its backoff ends and the DHT still lists it;
+the next failure then doubles the backoff. Two peers may disagree until a DHT record expires. One then
+refuses the other's pushes, which is temporary and not a fault.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from murmura.protocols.ids import PeerID
 FAILURES_MAX: Final = 2
 OUT_S: Final = 30.0
 OUT_S_MAX: Final = 600.0
-"""How long a directory record may live: a peer that is gone is named no longer than that."""
+"""The maximum lifetime of a DHT record, after which a departed peer is no longer listed."""
 _REFUSED_S: Final = 5.0
-"""Before pushing again to a peer that does not take us for a neighbour: its next look at the directory."""
+"""Delay after a peer refuses us as a neighbour, which allows for its next DHT lookup."""
 
 
 @dataclass(slots=True)
@@ -31,28 +31,28 @@ class Neighbour:
 
     since_s: float
     owed: bool = False
-    """A newer snapshot waits for that push to end. There is at most one: the newest."""
+    """A push of the newest snapshot is pending behind the one in flight."""
     part: int = 0
     """The next push sends this part."""
     failures: int = 0
-    """In a row."""
+    """Consecutive failures."""
     not_before_s: float = -math.inf
-    """Nothing is pushed before: it refused us lately."""
+    """The earliest time of the next push, after a refusal."""
     finished: bool = False
-    """It trains no more, so no model of it is to be waited for."""
+    """It has finished training, so we do not wait for its models."""
     heard_s: float | None = None
-    """When its last model came, for people."""
+    """When its last model arrived, for status output."""
     models: int = 0
     refused: int = 0
-    """How many of its models were left out of an average for their variance."""
+    """The number of its models rejected by the variance check."""
     sent: int = 0
-    """How many of our pushes it took."""
+    """The number of our pushes that it accepted."""
     catching_up: CatchingUp = field(default_factory=CatchingUp)
 
 
 @dataclass(slots=True)
 class _Out:
-    """A peer that is left out, or was lately and is on trial."""
+    """A peer that is excluded, or was recently and is being retried."""
 
     until_s: float
     wait_s: float
@@ -60,7 +60,7 @@ class _Out:
 
 
 class Neighbourhood:
-    """Contacts, who is out, and the neighbours that follow from both."""
+    """The contacts, the excluded peers, and the resulting neighbours."""
 
     def __init__(self, own: PeerID, topology: Topology) -> None:
         self._own = own
@@ -78,18 +78,18 @@ class Neighbourhood:
 
     @property
     def wake_at_s(self) -> float:
-        """When somebody's time out is over."""
+        """When the next backoff ends."""
         return min(
             (out.until_s for out in self._out.values() if not out.on_trial), default=math.inf
         )
 
     @property
     def exchanging(self) -> int:
-        """How many neighbours a model is to be expected from."""
+        """The number of neighbours that are expected to send models."""
         return sum(not neighbour.finished for neighbour in self.current.values())
 
     def found(self, now_s: float, peers: Sequence[PeerID]) -> None:
-        """Take what the directory names now, all of it."""
+        """Replace the contacts with the full result of a DHT lookup."""
         contacts = frozenset(peers[:PEERS_MAX]) - {self._own}
         for gone in self._out.keys() - contacts:
             del self._out[gone]
@@ -99,14 +99,14 @@ class Neighbourhood:
             self._rewire(now_s)
 
     def is_out(self, peer: PeerID) -> bool:
-        """Tell whether a peer is left out of the graph, or was lately: hearing it may make it a neighbour again."""
+        """Return whether a peer is or was recently excluded, so that a message may reinstate it."""
         return peer in self._out
 
     def knows(self, peer: PeerID) -> bool:
         return peer in self._contacts
 
     def heard(self, now_s: float, peer: PeerID) -> None:
-        """Note that a peer lives."""
+        """Mark a peer as alive."""
         neighbour = self.current.get(peer)
         if neighbour is not None:
             neighbour.failures = 0
@@ -123,7 +123,7 @@ class Neighbourhood:
             self.gone(now_s, peer)
 
     def gone(self, now_s: float, peer: PeerID) -> None:
-        """Take a peer for dead or departed."""
+        """Mark a peer as dead or departed."""
         if peer not in self._contacts:
             return
         before = self._out.get(peer)
@@ -134,11 +134,11 @@ class Neighbourhood:
         self._rewire(now_s)
 
     def refused(self, now_s: float, peer: PeerID) -> None:
-        """Note that one of our neighbours does not take us for its own."""
+        """Note that a neighbour does not consider us its neighbour."""
         self.current[peer].not_before_s = now_s + _REFUSED_S
 
     def tick(self, now_s: float) -> None:
-        """Let those whose time out is over be tried again. Their next failure counts as one more in a row."""
+        """Retry peers whose backoff has ended. Their next failure still counts as consecutive."""
         over = [out for out in self._out.values() if not out.on_trial and out.until_s <= now_s]
         for out in over:
             out.on_trial = True  # remembered, so that the next time is longer

@@ -1,6 +1,6 @@
-"""Our pushes: one on its way to each neighbour, and one owed, which will be of the newest snapshot then.
+"""Outgoing pushes: per neighbour, one in flight and one pending, which sends the newest snapshot.
 
-So a slow neighbour gets fewer models; nothing is stored for it, and it holds up nobody.
+A slow neighbour thus gets fewer models, needs no queue and blocks no other peer.
 """
 
 from __future__ import annotations
@@ -19,31 +19,31 @@ class ModelLayout:
     """What a model must look like, without its tensors."""
 
     digest: bytes
-    """32 bytes: hash of names, shapes and dtypes, and of the cut in parts."""
+    """32 bytes: hash of names, shapes and dtypes, and of the split into parts."""
     part_elements: tuple[int, ...]
-    """Numbers in each part; as many as `GossipSpec.parts`, or fewer when the model has fewer tensors."""
+    """Elements per part. There are `GossipSpec.parts` parts, or fewer if the model has fewer tensors."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
-    """How far our model is; what pushes and offers say of it."""
+    """Our model's training progress, as reported in pushes and offers."""
 
     epoch: int
     sequence: int
-    """Of the newest snapshot; rises, also from one epoch to the next."""
+    """The newest snapshot's number, which keeps increasing across epochs."""
     trained: int
     averages: int
 
 
 class Pushes:
-    """Which pushes are on their way, and which are owed."""
+    """Tracks in-flight and pending pushes."""
 
     def __init__(self, neighbourhood: Neighbourhood, layout: ModelLayout) -> None:
         self._neighbourhood = neighbourhood
         self._layout = layout
         self._calls: dict[int, PeerID] = {}
         self._called: set[PeerID] = set()
-        """Who has a push on its way; also those that are no neighbours any more."""
+        """Peers with a push in flight, including former neighbours."""
         self._next_call = 0
 
     @property
@@ -52,7 +52,7 @@ class Pushes:
 
     @property
     def wake_at_s(self) -> float:
-        """When a push that is owed may be sent; in the past when one is due."""
+        """When the next pending push may be sent; in the past if one is due."""
         return min((neighbour.not_before_s for _, neighbour in self._owed()), default=math.inf)
 
     def owe_all(self) -> None:
@@ -61,7 +61,7 @@ class Pushes:
             neighbour.owed = not neighbour.finished
 
     def due(self, now_s: float, status: PeerStatus) -> list[PushModel]:
-        """Send the newest snapshot to those who are owed one."""
+        """Send the newest snapshot to the neighbours with a pending push."""
         return [
             self._push(peer, neighbour, status)
             for peer, neighbour in self._owed()
@@ -69,7 +69,7 @@ class Pushes:
         ]
 
     def answered(self, now_s: float, call: int, answer: PushAnswer) -> bool:
-        """Take an answer. Returns whether it belongs to a push that was on its way."""
+        """Record a reply. Return whether it belongs to a push in flight."""
         peer = self._end(call)
         if peer is None:
             return False
@@ -87,7 +87,7 @@ class Pushes:
         return True
 
     def failed(self, now_s: float, call: int, *, busy: bool) -> bool:
-        """Take a failure. Returns whether it belongs to a push that was on its way."""
+        """Record a failure. Return whether it belongs to a push in flight."""
         peer = self._end(call)
         if peer is None:
             return False

@@ -67,7 +67,7 @@ class GossipSpec:
 
     @property
     def parts(self) -> int:
-        """In how many pushes a whole model is sent."""
+        """The number of pushes needed to send a whole model."""
         return max(1, round(1 / self.push_share))
 
     def enough(self, live_neighbours: int) -> int:

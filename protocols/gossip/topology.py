@@ -1,10 +1,10 @@
-"""Who exchanges models with whom. Every peer computes the graph by itself, and both ends of an edge find it.
+"""The gossip graph. Every peer computes it locally, and both ends of an edge agree on it.
 
-`random` is the union of degree / 2 rings, each in another hashed order of the PeerIDs. An edge that two rings share
-leaves both its ends short; further rings fill up, but only between peers that are short.
+`random` is the union of degree / 2 rings, each in a different hashed order of the PeerIDs. An edge
+shared by two rings leaves both ends below the degree; extra rings connect only such peers.
 
-Why rings: when a peer leaves, a ring closes between its two neighbours and nothing else changes. Both of them were
-neighbours of who left, so both notice by themselves, and neither needs to be told by the directory first.
+With rings, a departure only joins the peer's two neighbours in each ring. Both detect the departure
+directly, without waiting for the DHT.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from murmura.protocols.ids import PeerID
 Kind: TypeAlias = Literal["random", "ring", "exponential", "full"]
 
 PEERS_MAX: Final = 16_384
-"""Live peers that are looked at; of more, those first in the hashed order of the ring."""
+"""Maximum live peers considered. Beyond it, the first in the ring's hashed order are used."""
 FULL_MAX: Final = 64
-"""Neighbours in a `full` graph: beyond it a peer could not hold a model of each, and takes a `random` one of this degree."""
+"""Beyond this degree a peer cannot buffer every model, so `full` becomes `random` with this degree."""
 _FILLING_RINGS: Final = 16
 
 
@@ -28,7 +28,7 @@ class Topology:
     """The rule that gives each peer its neighbours.
 
     Args:
-      seed: the run's; the same set of peers has another graph in another run.
+      seed: the run's seed, so that the same peers get a different graph in another run.
     """
 
     __slots__ = ("_degree", "_kind", "_places", "_seed")
@@ -76,7 +76,7 @@ class Topology:
     def _fill(
         self, edges: dict[PeerID, set[PeerID]], order: Sequence[PeerID], ring: int, degree: int
     ) -> None:
-        """Connect who is short along one more ring. The order of the edges is hashed too, so that a change stays local."""
+        """Connect peers below the degree along one more ring. Edge order is hashed, so changes stay local."""
         places = self._places[ring]
         candidates = list(zip(order, [*order[1:], order[0]], strict=True))
         candidates.sort(key=lambda edge: _mixed(places[edge[0]], places[edge[1]]))

@@ -1,4 +1,4 @@
-"""What a node writes into the directory about its experts: one record under each prefix of them."""
+"""The DHT records in which a node announces its experts, one per prefix."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from murmura.protocols.moe.uid import ExpertUID, Prefix
 
 
 class Announcements:
-    """What is to be written, and what has been."""
+    """Tracks pending and published records."""
 
     def __init__(self) -> None:
         self._wanted: dict[Prefix, bytes] = {}
@@ -18,7 +18,7 @@ class Announcements:
 
     @property
     def written(self) -> Mapping[Prefix, bytes]:
-        """What the directory has of us, and writes again before it expires."""
+        """Our published records, which the DHT client renews before they expire."""
         return {prefix: value for prefix, value in self._written.items() if value}
 
     def announce(
@@ -26,25 +26,25 @@ class Announcements:
         experts: Mapping[ExpertUID, int],
         replicas: Mapping[ExpertUID, tuple[PeerID, ...]] | None = None,
     ) -> None:
-        """State these from now on, with their generations and who answers for them as well; the latest call counts."""
+        """Set the experts to announce, with generations and replicas. Replaces the previous call."""
         self._wanted = {
             prefix: statement_bytes(stated)
             for prefix, stated in _by_prefix(experts, replicas or {}).items()
         }
 
     def forget(self) -> None:
-        """Nothing is written any more: the directory is another one, or was closed meanwhile."""
+        """Mark all records as unpublished, after the DHT client was replaced or closed."""
         self._written = {}
 
     def found(self, prefix: Prefix) -> bool:
-        """Our own record was found under a prefix. Returns whether it is one of an earlier life, to be withdrawn."""
+        """Note our own record under a prefix. Return whether it predates a restart, to be withdrawn."""
         if prefix in self._written or prefix in self._wanted:
             return False
         self._written[prefix] = b""
         return True
 
     def changes(self) -> Sequence[tuple[Prefix, bytes | None]]:
-        """Return what is to be written now; None: withdrawn. Each is reported by `wrote`."""
+        """Return the records to write now; None withdraws one. Report each with `wrote`."""
         found: list[tuple[Prefix, bytes | None]] = [
             (prefix, value)
             for prefix, value in self._wanted.items()
@@ -53,7 +53,7 @@ class Announcements:
         return found + [(p, None) for p in self._written if p not in self._wanted]
 
     def wrote(self, prefix: Prefix, value: bytes | None) -> None:
-        """This is what the directory has of us there."""
+        """Record what we have published under a prefix."""
         if value is None:
             self._written.pop(prefix, None)
         else:

@@ -1,4 +1,4 @@
-"""Which node should host which expert: the same answer at every node that sees the same."""
+"""Assigns experts to nodes deterministically: nodes with the same view get the same result."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from murmura.protocols.moe.uid import ExpertUID
 
 
 def preference(uid: ExpertUID, nodes: Iterable[PeerID]) -> list[PeerID]:
-    """Return the nodes in the expert's own order (rendezvous hashing): the same for everybody, another for each expert."""
+    """Return the nodes in this expert's order of preference, by rendezvous hashing."""
     return sorted(nodes, key=functools.partial(_rank, uid))
 
 
@@ -29,13 +29,13 @@ def assign(
     *,
     total: int,
 ) -> dict[ExpertUID, list[PeerID]]:
-    """Return who should take each orphan, and who next if that one does not.
+    """Return the candidate hosts of each orphan, in fallback order.
 
-    A node below its fair share comes before one above it, then the expert's own order counts. Nodes without room get nothing.
+    Nodes below their fair share come first, then `preference` decides. Full nodes get nothing.
 
     Args:
-      capacities: experts each node has room for.
-      hosted: experts each node has now.
+      capacities: the maximum number of experts per node.
+      hosted: the current number of experts per node.
       total: experts in the run.
     """
     load = Counter({node: hosted.get(node, 0) for node in capacities})
@@ -52,5 +52,5 @@ def assign(
 
 
 def fraction(uid: ExpertUID) -> float:
-    """Return a number between 0 and 1 that is this expert's own."""
+    """Return a number between 0 and 1 derived from the expert's name."""
     return hashlib.blake2b(str(uid).encode(), digest_size=1).digest()[0] / 256

@@ -1,10 +1,10 @@
-"""How long to wait for whom, whom to ask a second time, and whom to leave alone for a while.
+"""Deadlines, hedged requests and backoff for expert calls.
 
 Rules:
-- A deadline follows what a peer's answers took: mean and mean deviation, as for TCP's retransmission timer (RFC 6298), of
-  calls of the same kind and about the same size. A peer never asked such a thing before has the deadline of the others.
-- A peer that failed is left alone, for twice as long after each failure in a row. One answer clears it.
-- A wrong answer (not finite, wrong shape, absurdly large) counts like WRONG_WEIGHT failures: it is nobody's bad luck.
+- A deadline follows the mean and mean deviation of the peer's latency, like TCP's retransmission timer
+  (RFC 6298), for calls of the same kind and similar size. An unmeasured peer gets that of the others.
+- A failed peer is avoided for a time that doubles with each consecutive failure. A response resets it.
+- An invalid response (non-finite, wrong shape, huge) is no accident and counts as WRONG_WEIGHT failures.
 """
 
 from __future__ import annotations
@@ -21,27 +21,28 @@ from murmura.protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
 from murmura.protocols.moe.view import HostRecord
 
 Absent: TypeAlias = Literal["gone", "busy", "wrong", "elsewhere"]
-"""Why a call came to nothing: no answer came; not just now; an answer that cannot be used; the expert is not there, or is
-changing hands, which says nothing of the host."""
+"""Why a call failed: no response; the host is busy; an invalid response; or the expert is absent or
+being handed over, which is not the host's fault.
+"""
 ELSEWHERE: Final = ("draining", "overtaken", "not-here", "diverged")
-"""Codes of refusals that say something of the expert, not of its host."""
+"""Refusal codes that concern the expert, not its host."""
 
 ALPHA: Final = 1 / 8
 BETA: Final = 1 / 4
 DEVIATIONS: Final = 6.0
-"""RFC 6298 has 4; being late costs a token its expert here, and a retransmission there."""
+"""RFC 6298 uses 4, but a timeout there costs a retransmission, while here a token loses its expert."""
 AVOIDED_FIRST_S: Final = 0.5
 AVOIDED_MAX_S: Final = 60.0
 WRONG_WEIGHT: Final = 4
 NORM_FACTOR: Final = 100.0
-"""An output is absurd when its root mean square is so many times the median of the others' and of the input's."""
+"""An output is rejected if its RMS is this many times the other outputs' median and the input's."""
 RECENT_MAX: Final = 512
 """Latencies kept for percentiles."""
 
 
 @dataclass(slots=True)
 class _Latency:
-    """Seconds per answer, of one peer and one kind of call."""
+    """Response time in seconds, for one peer and one kind of call."""
 
     mean_s: float
     deviation_s: float
@@ -54,7 +55,7 @@ class _Latency:
 @dataclass(slots=True)
 class _PeerStatus:
     failures: int = 0
-    """In a row, weighted."""
+    """Consecutive failures, weighted."""
     avoided_until_s: float = -math.inf
     answered: int = 0
     failed: int = 0
@@ -63,17 +64,17 @@ class _PeerStatus:
 
 @dataclass(frozen=True, slots=True)
 class Consequence:
-    """What else follows from an absent answer."""
+    """Follow-up actions after a failed call."""
 
     suspect: bool
     """The host may be down: have it probed."""
     refresh: bool
-    """What the directory said may be old: look again."""
+    """The cached DHT record may be stale: look it up again."""
 
 
 @dataclass(frozen=True, slots=True)
 class StatusView:
-    """What is thought of one peer, for people."""
+    """One peer's statistics, for status output."""
 
     answered: int
     failed: int
@@ -83,19 +84,19 @@ class StatusView:
 
 
 def kind_of(call: str, byte_count: int) -> str:
-    """Return the kind of a call: those of one kind take about as long. Each is up to four times as large as the one below it.
+    """Return a call's latency bucket. Each covers up to four times the size of the previous one.
 
     Args:
-      byte_count: of the tensors that are sent.
+      byte_count: the size of the tensors sent.
     """
     return f"{call}/{byte_count.bit_length() // 2}"
 
 
 class Dispatch:
-    """What one caller knows of the hosts it asks.
+    """One caller's latency and failure statistics for the hosts it calls.
 
     Args:
-      floor_s: no deadline is shorter; ceiling_s: nor longer.
+      floor_s, ceiling_s: lower and upper bound of every deadline.
     """
 
     def __init__(self, *, floor_s: float, ceiling_s: float) -> None:
@@ -105,10 +106,10 @@ class Dispatch:
         self._statuses: dict[PeerID, _PeerStatus] = {}
         self._recent: list[float] = []
         self.is_relayed: IsRelayed = nobody_is_relayed
-        """Such a host is taken for slower until it is measured."""
+        """A relayed host is assumed to be slower until it is measured."""
 
     def deadline_s(self, peer: PeerID, kind: str) -> float:
-        """Return how long to wait for an answer of this peer."""
+        """Return how long to wait for this peer's response."""
         known = self._latencies.get((peer, kind))
         if known is None:
             others = [item for (_, of), item in self._latencies.items() if of == kind]
@@ -118,9 +119,9 @@ class Dispatch:
         return self._bounded(known.mean_s + DEVIATIONS * known.deviation_s)
 
     def hedge_after_s(self, hosts: Sequence[HostRecord], kind: str) -> float | None:
-        """Return when to ask the second host as well, which then may answer first; None when there is none, or nothing known.
+        """Return when to send a hedged request to a second host; None without one, or without data.
 
-        That late, few answers are outstanding, so few requests are made twice.
+        Few responses are still outstanding by then, so few requests are duplicated.
         """
         known = self._latencies.get((hosts[0].peer, kind)) if hosts else None
         if len(hosts) < 2 or known is None:
@@ -135,9 +136,9 @@ class Dispatch:
         *,
         me: PeerID | None = None,
     ) -> Sequence[HostRecord]:
-        """Order the hosts of one expert anew for one call: who answers faster comes first more often. `me` is always first.
+        """Shuffle an expert's hosts for one call, favouring faster ones. `me` is always first.
 
-        Drawn, not sorted: who was slow once is asked again, and callers do not all turn to the same host.
+        Unlike sorting, sampling retries a host that was slow once, and spreads callers over hosts.
         """
         if len(hosts) < 2:
             return hosts
@@ -152,7 +153,7 @@ class Dispatch:
         return sorted(hosts, key=lambda host: -1.0 if host.peer == me else drawn(host))
 
     def answered(self, peer: PeerID, kind: str, took_s: float) -> None:
-        """It answered, and rightly."""
+        """Record a valid response."""
         latency = self._latencies.get((peer, kind))
         if latency is None:
             self._latencies[peer, kind] = _Latency(took_s, took_s / 2)
@@ -166,13 +167,13 @@ class Dispatch:
         status.avoided_until_s = -math.inf
 
     def absent(self, peer: PeerID, why: Absent, now_s: float) -> Consequence:
-        """A call to this host came to nothing."""
+        """Record a call to this host that gave no usable result."""
         if why != "elsewhere":
             self.failed(peer, now_s, wrong=why == "wrong")
         return Consequence(suspect=why == "gone", refresh=why != "busy")
 
     def failed(self, peer: PeerID, now_s: float, *, wrong: bool = False) -> None:
-        """It was late, gone or busy; or `wrong`: what it sent cannot be used."""
+        """Record that a peer was late, unreachable or busy, or with `wrong`, sent invalid data."""
         status = self._of(peer)
         status.failed += 1
         status.wrong += wrong
@@ -183,7 +184,7 @@ class Dispatch:
         status.avoided_until_s = now_s + min(AVOIDED_MAX_S, pause_s)
 
     def usable(self, host_records: Sequence[HostRecord], now_s: float) -> Sequence[HostRecord]:
-        """Leave out those that are left alone just now."""
+        """Filter out the peers that are in backoff."""
         return [
             host_record for host_record in host_records if not self.avoided(host_record.peer, now_s)
         ]
@@ -193,7 +194,7 @@ class Dispatch:
         return known is not None and now_s < known.avoided_until_s
 
     def percentiles_s(self) -> tuple[float, float] | None:
-        """Return p50 and p95 of the latest answers."""
+        """Return p50 and p95 of recent latencies."""
         if len(self._recent) < 2:
             return None
         cuts = statistics.quantiles(self._recent, n=20, method="inclusive")
@@ -223,7 +224,7 @@ def absurd(sizes: Sequence[float], input_size: float) -> Sequence[int]:
 
     Args:
       sizes: root mean square of each expert's output for one layer's rows.
-      input_size: of the rows that went in.
+      input_size: root mean square of the input rows.
     """
     found = []
     for i, size in enumerate(sizes):

@@ -1,4 +1,4 @@
-"""What `protocols.moe.placement` is told, and what it wants done."""
+"""Events and effects of `protocols.moe.placement`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from murmura.protocols.moe.view import HostRecord
 
 @dataclass(frozen=True, slots=True)
 class NodesSeen:
-    """Who is in the run and could host, by the directory, ourselves left out: peer -> experts it has room for in all."""
+    """The other potential hosts according to the DHT: peer -> its total capacity in experts."""
 
     now_s: float
     capacities: Mapping[PeerID, int]
@@ -25,7 +25,7 @@ class NodesSeen:
 
 @dataclass(frozen=True, slots=True)
 class HostRecordsSeen:
-    """Every claim to every expert, our own left out. Only once all prefixes have been looked up."""
+    """Other nodes' claims to all experts. Sent only after every prefix has been looked up."""
 
     now_s: float
     host_records: Mapping[ExpertUID, Sequence[HostRecord]]
@@ -41,7 +41,7 @@ class Suspected:
 
 @dataclass(frozen=True, slots=True)
 class FoundFalse:
-    """The experts of this host answer otherwise than their states say."""
+    """This host's experts return outputs that do not match their states."""
 
     now_s: float
     peer: PeerID
@@ -56,7 +56,7 @@ class Probed:
 
 @dataclass(frozen=True, slots=True)
 class NewerGeneration:
-    """A caller says that it knows a newer generation of an expert than we host."""
+    """A caller reports a newer generation of an expert than the one we host."""
 
     now_s: float
     uid: ExpertUID
@@ -65,16 +65,16 @@ class NewerGeneration:
 
 @dataclass(frozen=True, slots=True)
 class OffersFound:
-    """What the nodes asked for a snapshot had; signatures are checked."""
+    """The responses to a snapshot query, with verified signatures."""
 
     now_s: float
     uid: ExpertUID
     offers: tuple[tuple[PeerID, SnapshotOffer], ...]
-    """With who keeps it."""
+    """(keeper, offer) pairs."""
     silent: tuple[PeerID, ...] = ()
-    """Who did not answer, and so may have one."""
+    """Nodes that did not respond, and so may have a snapshot."""
     seen: tuple[tuple[PeerID, Seen], ...] = ()
-    """Of whom each that answered says that it was a host."""
+    """The former hosts that each responding node reports."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class Hosted:
 
 @dataclass(frozen=True, slots=True)
 class HostFailed:
-    """Fetching or building it did not work."""
+    """Fetching or building the expert failed."""
 
     now_s: float
     uid: ExpertUID
@@ -96,18 +96,18 @@ class HostFailed:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotKept:
-    """So many of the nodes that were to keep a snapshot have it."""
+    """Reports how many of the chosen keepers have stored a snapshot."""
 
     now_s: float
     uid: ExpertUID
     keepers: int
     leaving: tuple[PeerID, ...] = ()
-    """Those that did not take it because they leave."""
+    """Keepers that refused because they are leaving."""
 
 
 @dataclass(frozen=True, slots=True)
 class HandOverOffered:
-    """A host wants us to take its expert, which it has frozen; its signature is checked."""
+    """A host has frozen its expert and asks us to take it over. The signature is verified."""
 
     now_s: float
     peer: PeerID
@@ -117,15 +117,15 @@ class HandOverOffered:
 
 @dataclass(frozen=True, slots=True)
 class HandedOver:
-    """Our successor has it, or not; not knowing counts as not: generations settle it."""
+    """The result of a handover. An unknown result counts as failure; generations resolve conflicts."""
 
     now_s: float
     uid: ExpertUID
     epoch: int
-    """Of ours: what is said of an earlier one does not count for an expert that has come back meanwhile."""
+    """Our generation. A result for an earlier one is ignored if the expert has since returned to us."""
     taken: bool
     successor: int = 0
-    """Its generation, as the successor says."""
+    """The new generation, as reported by the successor."""
 
 
 Event: TypeAlias = (
@@ -169,7 +169,7 @@ class FindSnapshots:
 
 @dataclass(frozen=True, slots=True)
 class Adopt:
-    """Fetch this snapshot, from us if we keep it, else from the first of these that has it, and host the expert."""
+    """Host the expert from this snapshot: our local copy, or else the first keeper's that has it."""
 
     uid: ExpertUID
     epoch: int
@@ -179,14 +179,14 @@ class Adopt:
 
 @dataclass(frozen=True, slots=True)
 class AnswerHandOver:
-    """Refuse it. One that is taken is answered when it is hosted."""
+    """Refuse a handover. An accepted one is answered once the expert is hosted."""
 
     uid: ExpertUID
 
 
 @dataclass(frozen=True, slots=True)
 class Drop:
-    """Stop hosting it; of one that is superseded keep the last snapshot, as if for somebody else."""
+    """Stop hosting an expert. If it was superseded, store its last snapshot as a keeper would."""
 
     uid: ExpertUID
     reason: Literal["superseded", "handed over"]
@@ -217,29 +217,29 @@ class ProbePeer:
 
 @dataclass(frozen=True, slots=True)
 class LookAgain:
-    """Look up soon what the directory says of this expert."""
+    """Refresh this expert's DHT records soon."""
 
     uid: ExpertUID
 
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """Its records count for nothing until it writes newer ones."""
+    """Ignore this host's records until it publishes newer ones."""
 
     peer: PeerID
 
 
 @dataclass(frozen=True, slots=True)
 class Announce:
-    """This is what we host."""
+    """Publish the experts that we host."""
 
     experts: tuple[tuple[ExpertUID, int], ...]
-    """With generations."""
+    """(expert, generation) pairs."""
 
 
 @dataclass(frozen=True, slots=True)
 class Left:
-    """Nothing is held here any more."""
+    """This node no longer holds any expert."""
 
 
 Effect: TypeAlias = (

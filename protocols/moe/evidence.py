@@ -1,12 +1,12 @@
-"""What a node has seen of an expert, and which snapshots of it count.
+"""Tracks an expert's observed hosts, and decides which of its snapshots to trust.
 
-Anybody can sign a snapshot of any generation. So one counts when
+Any peer can sign a snapshot for any generation, so a snapshot is trusted only if
 
-- the directory named its signer as the host in that generation, as far as we saw; or we keep it, or signed it;
-- else, when those who know its signer have had their turn, if somebody else than the signer keeps it, or saw that host.
+- we saw the DHT list its signer as the host of that generation, or we keep it or signed it; or
+- nodes that know the signer have had their turn, and another node keeps it or saw the signer host it.
 
-What we know comes before what others say, then what can be fetched before what could not, then the newest. An expert begins
-anew only when nobody who is silent, down, or knows more is waited for any more.
+Our own observations rank above reports, then fetchable snapshots above failed ones, then the newest.
+An expert is reinitialized only after the wait for silent, down or better-informed nodes has ended.
 """
 
 from __future__ import annotations
@@ -21,46 +21,47 @@ from murmura.protocols.moe.membership import Membership
 from murmura.protocols.moe.messages import HOSTS_MAX, SnapshotOffer
 
 GIVE_UP_S: Final = 60.0
-"""So long an expert is missing before nobody waits for nodes that are down."""
+"""Once an expert has been missing this long, stop waiting for nodes that are down."""
 SILENT_S: Final = 180.0
-"""And so long before nobody waits for those that are there and do not answer, or do not give what they offer, or are down
-after they have offered something: each time another message may be lost."""
+"""The same for nodes that are up but silent, fail to deliver their offer, or went down after making
+one. Each of these may be just a lost message.
+"""
 UNSEEN_S: Final = 30.0
-"""So long who has not seen the signer of a snapshot lets those adopt it who have."""
+"""How long a node that never saw a snapshot's signer defers adoption to nodes that did."""
 
 Found: TypeAlias = tuple[PeerID, SnapshotOffer]
-"""Who keeps it, and what."""
+"""(keeper, offer)."""
 Choice: TypeAlias = tuple[SnapshotOffer, tuple[PeerID, ...]] | Literal["wait", "create"]
-"""The snapshot to go on from, with who keeps it."""
+"""The snapshot to resume from, and its keepers."""
 
 
 @dataclass(slots=True)
 class Memory:
-    """What was seen of an expert."""
+    """This node's observations of one expert."""
 
     epoch: int = 0
     hosts: dict[int, PeerID] = field(default_factory=dict)
-    """Generation -> whom the directory named as its host; the latest last."""
+    """Generation -> the host that the DHT listed, most recent last."""
     changes: int = 0
-    """Of `hosts`."""
+    """Counts updates to `hosts`."""
     before: frozenset[int] = frozenset()
-    """Generations that we knew when we came back: the directory may still name hosts that died with us, and are not back yet."""
+    """Generations known before our restart. The DHT may still list hosts that went down with us."""
     alive: bool = False
-    """Somebody has had it in this life of ours."""
+    """Some node has hosted it since this process started."""
     missing_since_s: float | None = None
     failed: int = 0
-    """Our own tries to host it that came to nothing since somebody had it: each passes our turn on."""
+    """Our failed attempts to host it since it last had a host. Each passes our turn to the next node."""
     up: frozenset[PeerID] = frozenset()
-    """Who was in the run, and not down, when all were last asked for a snapshot."""
+    """The nodes that were up at the last snapshot query."""
     offered: bool = False
-    """Somebody has offered a snapshot since it went missing."""
+    """A snapshot has been offered since the expert went missing."""
     tried: bytes = b""
     """Root of the snapshot that we fetch, or fetched last."""
     failures: set[bytes] = field(default_factory=set)
-    """Roots of those that could not be had."""
+    """Roots of snapshots that could not be fetched."""
 
     def seen(self, generation: int, host: PeerID) -> None:
-        """The directory names it as the host."""
+        """Record a host that the DHT lists."""
         self.changes += next(reversed(self.hosts), None) != generation
         self.hosts[generation] = self.hosts.pop(
             generation, host
@@ -73,23 +74,23 @@ class Memory:
         return next(reversed(self.hosts.values()), None)
 
     def found(self) -> None:
-        """It is missing no more."""
+        """Mark the expert as no longer missing."""
         self.missing_since_s = None
         self.failed = 0
         self.offered = False
         self.failures.clear()
 
     def signed_by_a_host(self, offer: SnapshotOffer) -> bool:
-        """Tell whether who signed it had the expert then: anybody can sign for a generation that never was."""
+        """Return whether the signer hosted that generation. Any peer can sign for a made-up one."""
         return self.hosts.get(offer.epoch) == offer.host
 
     def is_newest(self, offer: SnapshotOffer) -> bool:
-        """Tell whether it is of the last generation that we saw: nobody can have one of a later."""
+        """Return whether the offer is from the last generation we saw, so that no later one exists."""
         return self.signed_by_a_host(offer) and offer.epoch == self.epoch
 
 
 def choose(event: OffersFound, memory: Memory, me: PeerID, membership: Membership) -> Choice:
-    """Say what becomes of a missing expert."""
+    """Decide whether to adopt a snapshot of a missing expert, create it or wait."""
     assert memory.missing_since_s is not None
     missing_s = event.now_s - memory.missing_since_s
     known = [(keeper, offer) for keeper, offer in event.offers if _knows(me, keeper, offer, memory)]
@@ -115,12 +116,12 @@ def choose(event: OffersFound, memory: Memory, me: PeerID, membership: Membershi
 
 
 def _knows(me: PeerID, keeper: PeerID, offer: SnapshotOffer, memory: Memory) -> bool:
-    """Tell whether we know that a host signed it. What we keep was its host's when we took it; the key is ours for life."""
+    """Return whether a host signed it. Our copies were checked when stored; our key never changes."""
     return me in (keeper, offer.host) or memory.signed_by_a_host(offer)
 
 
 def _witnessed(event: OffersFound, missing_s: float) -> Sequence[Found]:
-    """Return the offers of which somebody else than the signer says that it was the host, when all others had their turn."""
+    """Return the offers whose signer another node confirms as host, once others had their turn."""
     if missing_s < UNSEEN_S:
         return ()
     said = {(seen.epoch, seen.host) for node, seen in event.seen if node != seen.host}
@@ -139,10 +140,10 @@ def _waits(
     membership: Membership,
     missing_s: float,
 ) -> bool:
-    """Tell whether somebody may yet have, or know, something better.
+    """Return whether another node may still have, or know of, a better snapshot.
 
     Args:
-      strangers: what was offered and does not count.
+      strangers: the untrusted offers.
     """
     # A snapshot that was offered once is worth the longer wait: its keeper is down now, or does not give it.
     long = memory.failures or (best is None and memory.offered)

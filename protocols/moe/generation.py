@@ -1,7 +1,7 @@
-"""Generations of an expert: which of its hosts, one after the other, is meant.
+"""Generation numbers, which order the successive hosts of an expert.
 
-A generation counts in its high bits how often the expert has changed hands; its low bits are drawn by the host that takes it. So
-it grows with every change, and no two hosts ever have the same one, nor one host twice, whatever they knew of each other.
+The high bits count host changes and the new host picks the low bits at random. So the generation
+grows with every change and is never reused, even by hosts that do not know of each other.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ import random
 from typing import Final
 
 _DRAWN_BITS: Final = 32
-"""Of 20 two nodes that create one expert draw alike once in a million times: a simulated run in a few thousand."""
+"""With 20 bits, two creators of an expert collide once in a million: one simulated run in thousands."""
 CHANGES_MAX: Final = (1 << 20) - 1
-"""An expert that has changed hands more often than this was made up. Later hosts draw among the last generations."""
+"""A higher count of host changes is fabricated. At the limit, hosts only resample the low bits."""
 
 
 def next_generation(generation: int, rng: random.Random, *, taken_back: bool = False) -> int:
-    """Return a generation for the host that takes an expert after this one; 0: nobody has had it.
+    """Return the generation for an expert's next host. Pass 0 if it never had one.
 
     Args:
-      taken_back: by the host of that generation itself, who has been away. Of two that go on from one generation the other goes before
-        it: it has trained on meanwhile, and who was away could not know.
+      taken_back: that generation's own host is returning. It ranks below another successor of the
+        same generation, which has kept training without its knowledge.
     """
     count = min(changes(generation) + 1, CHANGES_MAX)
     first = 0 if taken_back else 1 << (_DRAWN_BITS - 1)
@@ -28,10 +28,10 @@ def next_generation(generation: int, rng: random.Random, *, taken_back: bool = F
 
 
 def changes(generation: int) -> int:
-    """Return how often the expert has changed hands, the first host included; 0 for a generation that a person chose."""
+    """Return the number of host changes, including the first host; 0 for a hand-picked generation."""
     return generation >> _DRAWN_BITS
 
 
 def plausible(generation: int) -> bool:
-    """Tell whether an expert may ever come to this generation."""
+    """Return whether an expert can ever reach this generation."""
     return changes(generation) <= CHANGES_MAX

@@ -1,4 +1,4 @@
-"""Which prefixes are looked up in the directory, and when: what searches wait for first, then what is due."""
+"""Schedules DHT lookups of prefixes: first those that searches wait for, then due refreshes."""
 
 from __future__ import annotations
 
@@ -12,31 +12,31 @@ from murmura.protocols.moe.view import HostStatement, PrefixView
 
 LOOKS_AT_ONCE: Final = 16
 PATIENCE_S: Final = 1.0
-"""A search does without what has not been answered by then."""
+"""A search proceeds without the lookups that take longer than this."""
 LATE_S: Final = 5.0
-"""A look that has not been answered by then holds up no other one; its answer still counts, unless a later one has come."""
+"""A slower lookup stops blocking others. Its result is still used unless a later one has arrived."""
 TOLD_S: Final = 1.0
-"""So often is told what is known, though some look is always under way: so it is where many prefixes are watched."""
+"""Reporting interval while lookups are always in flight, as when many prefixes are watched."""
 AGAIN_S: Final = 0.5
-"""A prefix is not looked up again sooner, however many calls fail."""
+"""Minimum interval between lookups of a prefix, however many calls fail."""
 TICK_S: Final = 0.1
-"""So often is looked whether anything is due."""
+"""Polling interval for due lookups."""
 
 
 class LookUps:
-    """The looks of one node. Call `begin` every TICK_S, and whenever something was asked for or has ended."""
+    """One node's lookups. Call `begin` every TICK_S, and after a lookup is requested or ends."""
 
     def __init__(self, view: PrefixView) -> None:
         self._view = view
         self._hurried: deque[Prefix] = deque()
         self._under_way: dict[Prefix, float] = {}
-        """With when it began."""
+        """Start time of each lookup in flight."""
         self._failed_s: dict[Prefix, float] = {}
-        """When the latest look began that failed, until a later one succeeds."""
+        """Start time of the latest failed lookup, until a later one succeeds."""
         self._told_s = -math.inf
 
     def hurry(self, prefixes: Iterable[Prefix], now_s: float) -> None:
-        """Look these up before others: a search waits for them, or what is known of them has shown to be wrong."""
+        """Prioritize these prefixes: a search waits for them, or their cached records proved wrong."""
         known = {*self._hurried}
         self._hurried.extend(
             prefix
@@ -45,7 +45,7 @@ class LookUps:
         )
 
     def begin(self, now_s: float) -> Sequence[Prefix]:
-        """Return what is to be looked up from now on."""
+        """Return the lookups to start now."""
         begun = []
         for prefix in [p for p, at_s in self._under_way.items() if now_s - at_s >= LATE_S]:
             del self._under_way[prefix]
@@ -63,7 +63,7 @@ class LookUps:
     def began_to_answer(
         self, prefix: Prefix, statements: Iterable[HostStatement], *, asked_s: float
     ) -> None:
-        """Take what the first peer has that holds something: a search that knows nothing of a prefix need not wait for all."""
+        """Record the first non-empty response, so a search with no cached data need not wait for all."""
         self._view.learn(prefix, statements, asked_s=asked_s, whole=False)
 
     def ended(
@@ -74,9 +74,9 @@ class LookUps:
         asked_s: float,
         now_s: float,
     ) -> bool:
-        """Take what the directory had; None: it failed.
+        """Record the result of a lookup; None means that it failed.
 
-        Returns whether it is time to tell what is known: when no look is under way any more, and every TOLD_S.
+        Returns whether to report the view now: when no lookup is in flight, and every TOLD_S.
         """
         if self._under_way.get(prefix, math.inf) <= asked_s:
             del self._under_way[prefix]

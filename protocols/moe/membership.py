@@ -1,4 +1,4 @@
-"""Who takes part, as far as one node knows, and whom it can count on: not who is down, nor who leaves."""
+"""One node's view of the run's members, and of which are available: neither down nor leaving."""
 
 from __future__ import annotations
 
@@ -10,36 +10,36 @@ from typing import Final
 from murmura.protocols.ids import PeerID
 
 PROBE_AGAIN_S: Final = 1.0
-"""A peer is not probed again sooner, however many calls to it fail."""
+"""Minimum interval between probes of a peer, however many calls to it fail."""
 PROBE_DOWN_S: Final = 5.0
-"""One that did not answer is asked so often whether it is back."""
+"""Interval between probes of a peer that is down."""
 HAND_OVER_AGAIN_S: Final = 2.0
-"""A node that has refused an expert is not offered one again sooner."""
+"""Minimum delay before offering another expert to a node that refused one."""
 DISTRUST_S: Final = 600.0
-"""So long we do without a host whose experts have answered wrongly."""
+"""How long a host is excluded after its experts returned wrong outputs."""
 LEAVING_S: Final = 10.0
-"""A node that said that it leaves counts for nothing so long; it may have come back since."""
+"""How long a node is ignored after announcing that it leaves. It may have returned by then."""
 
 
 @dataclass(slots=True)
 class Membership:
-    """The others of the run."""
+    """The other nodes of the run."""
 
     capacities: dict[PeerID, int] = field(default_factory=dict)
-    """Experts that each has room for in all."""
+    """Each node's total capacity in experts."""
     down: dict[PeerID, float] = field(default_factory=dict)
-    """Who does not answer, with since when."""
+    """Unresponsive nodes, and when each went down."""
     probed_s: dict[PeerID, float] = field(default_factory=dict)
     refused_s: dict[PeerID, float] = field(default_factory=dict)
-    """When a node last did not take an expert from us."""
+    """When each node last refused an expert from us."""
     leaving_s: dict[PeerID, float] = field(default_factory=dict)
-    """When a node last said that it leaves."""
+    """When each node last announced that it leaves."""
 
     false_until_s: dict[PeerID, float] = field(default_factory=dict)
-    """Whose experts have answered wrongly, as this node has found."""
+    """Hosts that this node caught returning wrong outputs, and when their exclusion ends."""
 
     def seen(self, capacities: Mapping[PeerID, int]) -> None:
-        """These take part now, by the directory. Who is new, or back, is not down."""
+        """Update the members from the DHT. New and returning nodes count as up."""
         for peer in capacities.keys() - self.capacities.keys():
             self.down.pop(peer, None)
         self.capacities = dict(capacities)
@@ -49,31 +49,31 @@ class Membership:
 
     @property
     def up(self) -> Set[PeerID]:
-        """Who can be asked."""
+        """The nodes that can be queried."""
         return self.capacities.keys() - self.down.keys() - self.false_until_s.keys()
 
     @property
     def staying(self) -> Set[PeerID]:
-        """Who can be counted on."""
+        """The nodes that are up and not leaving."""
         return self.up - self.leaving_s.keys()
 
     def has_just_refused(self, peer: PeerID, now_s: float) -> bool:
-        """Tell whether it did not take an expert from us a moment ago."""
+        """Return whether the node recently refused an expert from us."""
         return now_s - self.refused_s.get(peer, -math.inf) < HAND_OVER_AGAIN_S
 
     def leave(self, peers: Iterable[PeerID], now_s: float) -> None:
-        """They said that they leave."""
+        """Mark these nodes as leaving."""
         self.leaving_s |= dict.fromkeys(peers, now_s)
 
     def tick(self, now_s: float) -> None:
-        """Time passes: who said long ago that it leaves may be back, and who was wrong may have been mended."""
+        """Expire old leave notices and exclusions: those nodes may have returned or been repaired."""
         for peer in [p for p, until_s in self.false_until_s.items() if now_s >= until_s]:
             del self.false_until_s[peer]
         for peer in [p for p, at_s in self.leaving_s.items() if now_s - at_s >= LEAVING_S]:
             del self.leaving_s[peer]
 
     def due(self, now_s: float) -> Sequence[PeerID]:
-        """Return who was down and is to be probed again."""
+        """Return the down nodes that are due for another probe."""
         due = [
             peer
             for peer in sorted(self.down.keys() & self.capacities.keys())
@@ -83,7 +83,7 @@ class Membership:
         return due
 
     def suspect(self, peer: PeerID, now_s: float) -> bool:
-        """A call to this one failed. Returns whether it is to be probed."""
+        """Record a failed call. Return whether to probe the peer."""
         if peer in self.down or now_s - self.probed_s.get(peer, -math.inf) < PROBE_AGAIN_S:
             return False
         self.probed_s[peer] = now_s

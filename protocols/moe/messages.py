@@ -1,6 +1,6 @@
-"""What nodes ask of each other's experts, and what hosts state about them in the directory. Everything here is small.
+"""Messages of the expert services, and the DHT records of hosts. All are small.
 
-| service | request, body | answer, body |
+| service | request, body | reply, body |
 |---|---|---|
 | `expert` | Forward, x | Output, y |
 | `expert` | Backward, x and grad_y | Stepped, grad_x |
@@ -12,8 +12,8 @@
 | `experts` | ReplicaOver | Alive |
 | `experts` | Probe | Alive |
 
-x, y and their gradients are (rows, width) in the expert's dtype. Tags are part of the wire form: adding a message adds a tag,
-an old tag never changes its meaning.
+x, y and their gradients are (rows, width) in the expert's dtype. Tags are part of the wire format:
+a new message gets a new tag, and a tag never changes its meaning.
 """
 
 from __future__ import annotations
@@ -35,19 +35,19 @@ from murmura.protocols.untrusted import Tagged, decode_untrusted
 EXPERT_SERVICE: Final = "expert"
 EXPERTS_SERVICE: Final = "experts"
 STATED_MAX: Final = 256
-"""Coordinates that one host may state under one prefix: what fits into a directory record."""
+"""Maximum coordinates that a host may list under one prefix, so that they fit in a DHT record."""
 HOSTS_MAX: Final = 8
 """Former hosts of one expert that a node remembers."""
 REPLICAS_STATED_MAX: Final = 64
 """Replicas that one host may name under one prefix."""
 REPLICAS_MAX: Final = 4
-"""Of one expert."""
+"""Per expert."""
 
 UIDText: TypeAlias = Annotated[str, Size(1, UID_CHARACTERS_MAX)]
 Generation: TypeAlias = Annotated[int, Range(0, (1 << 53) - 1)]
-"""How often the expert has changed hands, the first host included; 0 where nobody knows."""
+"""Orders an expert's successive hosts (see `generation`); 0 if unknown."""
 Version: TypeAlias = Annotated[int, Range(0, (1 << 53) - 1)]
-"""Optimizer steps. Whoever goes on from the largest can still count on, and say so in 64 bits."""
+"""Optimizer steps. Resuming from the maximum still leaves room to count on within 64 bits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +56,14 @@ class Forward:
 
     uid: UIDText
     epoch: Generation
-    """The newest that the caller knows: a host of an older one finds out that it has been replaced."""
+    """The newest generation the caller knows, from which an older host learns that it was replaced."""
 
 
 @dataclass(frozen=True, slots=True)
 class Output:
     epoch: Generation
     version: Natural
-    """Optimizer steps behind the parameters that made y."""
+    """The optimizer step count of the parameters that produced y."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Backward:
     uid: UIDText
     epoch: Generation
     version: Natural
-    """Of the Output that grad_y is for."""
+    """The version of the Output that grad_y belongs to."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class Average:
     uid: UIDText
     epoch: Generation
     rows: Natural
-    """That the replica has trained on since it last averaged."""
+    """Rows that the replica has trained on since its last average."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,20 +99,20 @@ class Averaged:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotOffer:
-    """An expert's state, as its host signed it. Anybody may pass it on; the bytes are fetched by their root."""
+    """An expert's state, signed by its host. Any peer may forward it; the data is fetched by root."""
 
     uid: UIDText
     epoch: Generation
     version: Version
     root: Annotated[bytes, Size(32, 32)]
-    """Of the snapshot's manifest."""
+    """Hash of the snapshot's manifest."""
     host: PeerID
-    """Who had the expert at that generation, and signed."""
+    """The signer, which hosted the expert in that generation."""
     signature: Annotated[bytes, Size(64, 64)]
 
     @property
     def age(self) -> tuple[int, int]:
-        """Of two offers of one expert the one with the larger is the newer."""
+        """Sort key for offers of one expert: larger is newer."""
         return self.epoch, self.version
 
 
@@ -130,14 +130,14 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWanted:
-    """What is the newest that you keep of this expert?"""
+    """Requests the newest snapshot that a node keeps of this expert."""
 
     uid: UIDText
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """The directory named this host for the expert."""
+    """A host that the DHT listed for the expert."""
 
     epoch: Generation
     host: PeerID
@@ -145,11 +145,11 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Snapshots:
-    """None, or the newest."""
+    """The newest snapshot, if any."""
 
     offer: SnapshotOffer | None
     hosts: Annotated[tuple[Seen, ...], Size(0, HOSTS_MAX)] = ()
-    """That this node has seen: its word on who may have signed what others offer."""
+    """The hosts that this node has observed, which vouches for the signers of others' offers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,19 +163,19 @@ class HandOver:
 class Taken:
     taken: bool
     epoch: Generation = 0
-    """In which the successor hosts the expert; 0 of a replica, or when it is not taken."""
+    """The successor's generation; 0 for a replica or a refusal."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaWanted:
-    """Host -> a node with room: fetch this from me, and answer for the expert as well."""
+    """Host -> node with spare capacity: fetch this snapshot and serve the expert as a replica."""
 
     offer: SnapshotOffer
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaOver:
-    """Host -> replica: you are let go. Replica -> host: I have stopped."""
+    """Host -> replica: you are released. Replica -> host: I have stopped."""
 
     uid: UIDText
     epoch: Generation
@@ -183,7 +183,7 @@ class ReplicaOver:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Are you there?"""
+    """A liveness check."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,18 +251,18 @@ def signed_bytes(run: RunID, offer: SnapshotOffer) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Stated:
-    """One line of a host's record under a prefix."""
+    """One entry of a host's record under a prefix."""
 
     coordinate: int
-    """The next one. Something of this host is alive below it."""
+    """The next coordinate, below which this host has a live expert."""
     epoch: int
-    """Of the expert, where the coordinate is the last one; else 0."""
+    """The expert's generation if this is the last coordinate, else 0."""
     replicas: tuple[PeerID, ...] = ()
-    """Who answers for the expert as well, by the word of its host."""
+    """The expert's replicas, according to its host."""
 
 
 def statement_bytes(stated: Iterable[Stated]) -> bytes:
-    """Return the value of a directory record: the first STATED_MAX coordinates, and of their replicas what there is room for."""
+    """Encode a DHT record: the first STATED_MAX coordinates, and as many replicas as fit."""
     lines = sorted(stated, key=lambda line: line.coordinate)[:STATED_MAX]
     experts = [(line.coordinate, line.epoch) for line in lines]
     named = [(line.coordinate, bytes(peer)) for line in lines for peer in line.replicas]
@@ -289,7 +289,7 @@ class _Statement:
 
 
 def statement_untrusted(value: bytes) -> tuple[Stated, ...]:
-    """Read the value of a directory record. Raises RemoteProtocolError only."""
+    """Decode the value of a DHT record. Raises RemoteProtocolError only."""
     statement = decode_untrusted(_Statement, unpack_untrusted(value), "expert announcement")
     if any(coordinate >= SIZE_MAX for coordinate, _ in statement.experts):
         raise RemoteProtocolError("invalid expert announcement: no grid is this large")

@@ -1,25 +1,25 @@
-"""Which node hosts which expert, who keeps copies, who adopts orphans, and who gives way. One per node.
+"""Expert placement, one core per node: hosting, keepers, adoption of orphans and conflict resolution.
 
-| an expert, as this node sees it | what happens |
+| this node's view of an expert | action |
 |---|---|
-| we had it last, have been away, and have its state | it is taken back: the newest copy of our own state, a newer generation |
-| nobody has ever had it, enough nodes are known | the node it is assigned to creates it, with a first generation |
-| its host is gone, a snapshot exists | the node it is assigned to adopts it: the same state, a newer generation |
-| its host is gone, everybody says that no snapshot exists | it begins anew, with a first generation, and counts as lost |
-| its host answers otherwise than its state says | who has found that out adopts it |
-| we host it, somebody has a better claim | we give way: drop it, and keep what we have as a snapshot |
-| we host it, and leave, or host more than our share | it is handed over: frozen, fetched by the successor, a newer generation |
+| we hosted it last, restarted, and have its state | reclaim our newest copy, in a newer generation |
+| it never had a host, and enough nodes are known | the assigned node creates it, in a first generation |
+| its host is gone, and a snapshot exists | the assigned node adopts that state, in a newer generation |
+| its host is gone, and no node has a snapshot | it counts as lost; reinitialize it in a first generation |
+| its host's outputs do not match its state | the node that detected this adopts it |
+| we host it, and another claim ranks higher | drop it, and keep our state as a snapshot |
+| we host it, and are leaving or over our share | freeze it; a successor fetches it, in a newer generation |
 
 Rules:
-- Every node computes the same assignment from what it sees (`assignment`); when they see different things, two may host one
-  expert for a moment, never with one generation. The higher generation wins; the other finds out from the directory and drops it, and
-  looks there at once when a caller knows a newer generation. A caller's word alone takes nothing from anybody.
-- A host that does not answer is probed; only when that fails as well are its experts orphans.
-- A snapshot counts when who signed it was seen as the host (`evidence`), and an expert begins anew only when all nodes have
-  answered that they have none, or after minutes. Its generation is a first one then: whoever still has what it had learned has the
-  better claim.
-- A handed-over expert is taken only from the host that the directory names.
-- A node that has been away takes back what it had last, and leaves the rest to its hosts for a minute (`returning`).
+- Each node computes the `assignment` from its own view. If views differ, two nodes may briefly host an
+  expert, but never in the same generation. The lower one sees this in the DHT and drops the expert. A
+  caller that reports a newer generation triggers an immediate lookup, but never displaces a host itself.
+- An unresponsive host is probed, and its experts become orphans only if the probe fails too.
+- A snapshot is trusted if its signer was seen as the host (`evidence`). An expert is reinitialized only
+  when all nodes report no snapshot, or after minutes. It then gets a first generation, so any node
+  that still has the trained state outranks it.
+- A handover is accepted only from the host that the DHT lists.
+- A restarted node reclaims its last experts, and leaves the rest to their hosts for a minute (`returning`).
 """
 
 from __future__ import annotations
@@ -72,14 +72,14 @@ from murmura.protocols.moe.view import HostRecord
 
 TICK_S: Final = 0.5
 LOOK_AGAIN_S: Final = 1.0
-"""However many callers know newer generations."""
+"""Minimum interval between lookups, however many callers report newer generations."""
 REBALANCE_S: Final = 3.0
 HAND_OVERS_MAX: Final = 4
-"""At once: each freezes an expert."""
+"""Maximum concurrent handovers. Each freezes an expert."""
 SNAPSHOT_AGAIN_S: Final = 1.0
-"""After this a snapshot is tried again that too few have kept."""
+"""Retry delay for a snapshot that too few keepers stored."""
 ASKED_MAX: Final = 32
-"""Nodes asked for a snapshot: those that keep it come first in the expert's own order of nodes."""
+"""Maximum nodes queried for a snapshot. Its keepers come first in the expert's `preference`."""
 
 
 @dataclass(slots=True)
@@ -87,24 +87,24 @@ class _Own:
     epoch: int
     snapshot_due_s: float
     copying: bool = False
-    """A snapshot is under way: on a slow node, or to a slow keeper, it may take longer than the pause between two."""
+    """A snapshot is in flight. With a slow node or keeper, it may outlast the snapshot interval."""
     moving: bool = False
     final: bool = False
-    """We leave, and nobody has room for it: a last snapshot was asked for."""
+    """We are leaving and no node has capacity for it, so a final snapshot was requested."""
     safe: bool = False
-    """Somebody keeps that one."""
+    """A keeper has stored the final snapshot."""
 
 
 @dataclass(slots=True)
 class Placement:
-    """The core. See the top of this file.
+    """The placement core; see the module docstring.
 
     Args:
       uids: all experts of the run.
       capacity: experts that this node is willing to host; 0 for one that only trains.
-      rng: draws the low bits of generations; two hosts must not draw alike.
-      orphan_after_s: nobody has had an expert for so long before somebody takes it.
-      patience_s: the next in order takes it when the one before has not for so long.
+      rng: samples the low bits of generations, and must differ between hosts.
+      orphan_after_s: how long an expert must be without a host before it is adopted.
+      patience_s: how long each candidate has to adopt it before the next one may.
     """
 
     me: PeerID
@@ -130,10 +130,10 @@ class Placement:
     _host_records: Mapping[ExpertUID, Sequence[HostRecord]] | None = None
     _memory: dict[ExpertUID, Memory] = field(init=False)
     _busy: dict[ExpertUID, str] = field(default_factory=dict)
-    """What is under way for an expert that we do not host yet: find, create, adopt, take over, take back."""
+    """The pending operation for each expert not yet hosted: find, create, adopt, take over, take back."""
     _returning: Returning = field(init=False)
     _taking: dict[tuple[ExpertUID, int], HandOverTo] = field(default_factory=dict)
-    """To whom each of our experts is being handed over, by generation: one that has come back may go again before the answer is there."""
+    """Handovers in flight, by generation: an expert may return and leave again before the reply."""
     _hint_s: float = -math.inf
     _rebalance_at_s: float = 0.0
     _begun: bool = False
@@ -149,11 +149,11 @@ class Placement:
         seen: Mapping[ExpertUID, Sequence[Seen]],
         offers: Mapping[ExpertUID, SnapshotOffer],
     ) -> None:
-        """Go on from an earlier life of this node; before `start`.
+        """Restore the state from before a restart. Call before `start`.
 
         Args:
-          seen: what `seen` said then.
-          offers: of the snapshots that are here, our own among them.
+          seen: what `seen` returned then.
+          offers: the locally stored snapshots, including our own.
         """
         self._returning.restore(now_s, self._memory, seen, offers)
 
@@ -205,17 +205,17 @@ class Placement:
 
     @property
     def hosting(self) -> Mapping[ExpertUID, int]:
-        """What runs here, with generations."""
+        """The hosted experts and their generations."""
         return {uid: own.epoch for uid, own in self.own.items()}
 
     def seen(self, uid: ExpertUID) -> Sequence[Seen]:
-        """Return whom we have seen as hosts of an expert."""
+        """Return the observed hosts of an expert."""
         memory = self._memory.get(uid)
         return [Seen(*pair) for pair in memory.hosts.items()] if memory is not None else ()
 
     @property
     def to_take_back(self) -> int:
-        """How many of the experts that we had before we were away are not back yet."""
+        """The number of experts from before our restart that are not reclaimed yet."""
         return len(self._returning.ours)
 
     def protects(self, uid: ExpertUID, now_s: float) -> bool:
@@ -224,12 +224,12 @@ class Placement:
 
     @property
     def returning_until_s(self) -> float:
-        """Until when experts that nobody has are left to those who had them before we were away."""
+        """Until when orphans are reserved for the nodes that hosted them before our restart."""
         return self._returning.until_s
 
     @property
     def has_unlisted_host(self) -> bool:
-        """Whether a node that was down states an expert again, and is not yet known to take part."""
+        """Whether a node that was down announces an expert again, but is not yet a known member."""
         unlisted = self.membership.down.keys() - self.membership.capacities.keys()
         stated = (self._host_records or {}).values()
         return any(record.peer in unlisted for records in stated for record in records)
@@ -241,7 +241,7 @@ class Placement:
 
     @property
     def orphans(self) -> int:
-        """Experts that nobody has, as far as we know."""
+        """Experts with no known host."""
         return sum(memory.missing_since_s is not None for memory in self._memory.values())
 
     # --- what others have ---
@@ -271,7 +271,7 @@ class Placement:
         return effects
 
     def _live_host_records(self, uid: ExpertUID) -> Sequence[HostRecord]:
-        """Return the claims that count: of hosts that are not down."""
+        """Return the claims of hosts that are not down."""
         assert self._host_records is not None
         return [
             host_record
@@ -319,14 +319,14 @@ class Placement:
         return effects
 
     def _may_begin(self) -> bool:
-        """Experts that nobody has had yet wait until those that start together have seen each other."""
+        """Delay creating experts until nodes that start together have discovered each other."""
         if not self._begun:
             seen = any(memory.epoch for memory in self._memory.values())
             self._begun = seen or len(self._live_capacities()) >= self.nodes_to_start
         return self._begun
 
     def _take_back(self) -> Sequence[Effect]:
-        """Ask for copies of what we had last: on our disk it may be older than what its keepers have."""
+        """Query for copies of our former experts, since keepers may have newer ones than our disk."""
         effects: list[Effect] = []
         for uid in [uid for uid in self._returning.ours if uid not in self._busy]:
             is_ours = self._returning.is_ours_still(uid, self._live_host_records(uid))
@@ -358,7 +358,7 @@ class Placement:
         return len(self.own) + len(self._busy) < self.capacity
 
     def _find(self, uid: ExpertUID, why: str = "find") -> FindSnapshots:
-        """Ask for a snapshot. Its keepers come first in its own order, whoever its host was."""
+        """Query for a snapshot. Keepers come first in the expert's `preference`, whatever its host."""
         self._busy[uid] = why
         up = self._memory[uid].up = frozenset(self.membership.up)
         asked = preference(uid, up)[:ASKED_MAX]
@@ -386,7 +386,7 @@ class Placement:
         return [Adopt(uid, next_generation(max(memory.epoch, base), self.rng), offer, donors)]
 
     def _own_found(self, event: OffersFound) -> Sequence[Effect]:
-        """Go on from the newest copy of what we had; from the next one when it could not be had."""
+        """Resume from the newest copy of our former expert, or the next one if that fetch failed."""
         uid, memory = event.uid, self._memory[event.uid]
         found = self._returning.newest_of_ours(event, memory)
         live = self._live_host_records(uid)
@@ -457,7 +457,7 @@ class Placement:
     # --- handing over ---
 
     def _rebalance(self, now_s: float) -> Sequence[Effect]:
-        """Give one expert to the node that has least, when we have more than our share and it has less."""
+        """Move one expert to the least loaded node, if we are above our share and it is below."""
         loads, mine = self._loads(), len(self.own)
         fair = len(self.uids) / max(1, len(self._live_capacities()))
         least = self._least(now_s)
@@ -466,7 +466,7 @@ class Placement:
         return self._hand_over(self._best_for(least), least)
 
     def _make_room(self, now_s: float, orphans: Sequence[ExpertUID]) -> Sequence[Effect]:
-        """Give an expert away when we are full and had one that nobody adopts: we may be the only one that knows its snapshot."""
+        """Free a slot if we are full and a former expert stays orphaned: only we may know its snapshot."""
         stuck = any(
             memory.missing_since_s is not None
             and now_s - memory.missing_since_s >= UNSEEN_S
@@ -479,17 +479,17 @@ class Placement:
         return self._hand_over(self._best_for(least), least)
 
     def _least(self, now_s: float) -> PeerID | None:
-        """Return who has the fewest experts of those that have room for one more."""
+        """Return the least loaded node that has spare capacity."""
         capacities, loads = self._live_capacities(), self._loads()
         free = (node for node in self._takers(now_s, capacities) if loads[node] < capacities[node])
         return min(free, key=lambda node: (loads[node], node), default=None)
 
     def _best_for(self, node: PeerID) -> ExpertUID:
-        """Return one of our experts that is this node's rather than ours."""
+        """Return one of our experts, preferably one whose `preference` ranks this node above us."""
         return min(self.own, key=lambda uid: preference(uid, (self.me, node)).index(node))
 
     def _hand_over_all(self, now_s: float) -> Sequence[Effect]:
-        """We leave: every expert goes to whoever has least, a few at a time; what nobody has room for is kept as a snapshot."""
+        """Hand all experts to the least loaded nodes, a few at a time. Snapshot those that do not fit."""
         capacities, loads = self._live_capacities(), self._loads()
         full = not any(loads[node] < capacity for node, capacity in capacities.items())
         takers = self._takers(now_s, capacities)
@@ -522,7 +522,7 @@ class Placement:
         return effects
 
     def _takers(self, now_s: float, capacities: Mapping[PeerID, int]) -> list[PeerID]:
-        """Return the others, but for those that have just refused."""
+        """Return the other nodes, except those that recently refused."""
         return [
             node
             for node in capacities
@@ -579,7 +579,7 @@ class Placement:
 
     @property
     def free(self) -> int:
-        """How many experts we have room for beside those that we host or are about to."""
+        """Spare capacity in experts, after counting hosted and pending ones."""
         return 0 if self.draining else max(0, self.capacity - len(self.own) - len(self._busy))
 
     def spare(self) -> Mapping[PeerID, int]:
@@ -602,7 +602,7 @@ class Placement:
         return {node: capacity for node, capacity in capacities.items() if capacity > 0}
 
     def _loads(self) -> Counter[PeerID]:
-        """Count the experts of each node, by the claims that count."""
+        """Count each node's experts, according to the live claims."""
         loads: Counter[PeerID] = Counter({self.me: len(self.own)})
         for uid in self._host_records or ():
             if uid not in self.own and (host_records := self._live_host_records(uid)):

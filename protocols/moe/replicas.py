@@ -1,20 +1,20 @@
-"""Which experts other nodes answer for as well, and whom this node answers for. One per node.
+"""Expert replication, one core per node: the replicas of our experts, and those that we serve.
 
-A replica answers calls for an expert of another node, in that host's generation, and steps a copy of its own; the two are averaged
-every few seconds, weighted by the rows that each has trained on since (as FedAvg does, arXiv:1602.05629). It is never a host:
-the host names its replicas in its own directory record, so nobody can make itself one, and adoption knows nothing of them.
+A replica serves another node's expert in that host's generation, and steps its own copy. The two are
+averaged every few seconds, weighted by the rows each has trained on since (FedAvg, arXiv:1602.05629). A
+replica is never a host, and adoption ignores it. Only the host's DHT record can appoint a replica.
 
-| an expert, as its host sees it | what happens |
+| host's view of an expert | action |
 |---|---|
-| it has fewer replicas than each is to have, or takes more than `popular` of our time | a node with room is asked to be one |
-| it takes less than half of that for a while | its replicas are let go |
-| a replica has not averaged for LOST_S | it is named no more |
+| it has too few replicas, or takes more than `popular` of our time | ask a node with spare capacity |
+| it takes less than half of that for a while | release its replicas |
+| a replica has not averaged for LOST_S | remove it from the record |
 
-| a replica, as it sees itself | what happens |
+| replica's view | action |
 |---|---|
-| its host does not answer | it goes on answering, for HOSTLESS_S: that is what bridges the time until somebody adopts the expert |
-| its host lets it go, or somebody has a newer generation | it stops |
-| this node needs the room, hosts the expert itself, or leaves | it stops, and tells the host |
+| its host does not respond | keep serving for HOSTLESS_S, to bridge the time until adoption |
+| its host releases it, or a newer generation exists | stop |
+| this node needs the capacity, hosts the expert itself, or leaves | stop, and notify the host |
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ from murmura.protocols.moe.view import HostRecord
 LOST_S: Final = 15.0
 HOSTLESS_S: Final = 90.0
 APPOINT_AGAIN_S: Final = 5.0
-"""A node that refused is asked again no sooner."""
+"""Minimum delay before asking a node that refused again."""
 CALM_S: Final = 30.0
-"""An expert that is not popular any more keeps its replica for so long."""
+"""How long an expert keeps its replica after it stops being popular."""
 APPOINTING_MAX: Final = 1
-"""At once: each takes a snapshot, which is fetched."""
+"""Maximum concurrent appointments. Each requires taking and transferring a snapshot."""
 
 
 # --- events ---
@@ -45,22 +45,22 @@ APPOINTING_MAX: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """How things stand here; again and again."""
+    """A periodic report of this node's load."""
 
     now_s: float
     own: Mapping[ExpertUID, int]
-    """What we host, with generations."""
+    """The hosted experts and their generations."""
     shares: Mapping[ExpertUID, float]
-    """Of the time lately: how much of it each of those computed."""
+    """The fraction of recent time that each of them spent computing."""
     spare: Mapping[PeerID, int]
-    """Other nodes that answer, and how many more experts each has room for."""
+    """The spare capacity, in experts, of each other responsive node."""
     free: int
-    """How many experts we have room for beside those that we host or are about to."""
+    """Our spare capacity in experts, after counting hosted and pending ones."""
 
 
 @dataclass(frozen=True, slots=True)
 class RightfulSeen:
-    """Who has each expert, by the directory, ourselves left out."""
+    """Each expert's host according to the DHT, excluding this node."""
 
     now_s: float
     host_records: Mapping[ExpertUID, Sequence[HostRecord]]
@@ -68,7 +68,7 @@ class RightfulSeen:
 
 @dataclass(frozen=True, slots=True)
 class Appointed:
-    """A node that we asked to be a replica is one, or not."""
+    """A node has accepted or refused our request to be a replica."""
 
     now_s: float
     appoint: Appoint
@@ -86,7 +86,7 @@ class AverageAsked:
 
 @dataclass(frozen=True, slots=True)
 class Offered:
-    """A host wants us to be a replica of its expert; its signature is checked."""
+    """A host asks us to be a replica of its expert. The signature is verified."""
 
     now_s: float
     peer: PeerID
@@ -96,7 +96,7 @@ class Offered:
 
 @dataclass(frozen=True, slots=True)
 class Replicated:
-    """We answer for it now; or it could not be fetched or built. The host is told afterwards."""
+    """The replica is now serving, or could not be fetched or built. The host is notified afterwards."""
 
     now_s: float
     uid: ExpertUID
@@ -115,7 +115,7 @@ class AverageOver:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """A host lets its replica go, or a replica stops, says this peer."""
+    """This peer, as host, releases our replica, or, as replica, has stopped."""
 
     peer: PeerID
     uid: ExpertUID
@@ -139,7 +139,7 @@ Event: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Appoint:
-    """Take a snapshot, and ask this node to fetch it and to answer for the expert as well."""
+    """Take a snapshot, and ask this node to fetch it and serve as a replica."""
 
     uid: ExpertUID
     epoch: int
@@ -148,14 +148,14 @@ class Appoint:
 
 @dataclass(frozen=True, slots=True)
 class Name:
-    """State these in our directory records from now on."""
+    """List these replicas in our DHT records from now on."""
 
     replicas: Mapping[ExpertUID, tuple[PeerID, ...]]
 
 
 @dataclass(frozen=True, slots=True)
 class Replicate:
-    """Fetch this from its host, and answer for the expert."""
+    """Fetch this snapshot from its host, and serve the expert."""
 
     uid: ExpertUID
     offer: SnapshotOffer
@@ -168,7 +168,7 @@ class RefuseReplica:
 
 @dataclass(frozen=True, slots=True)
 class AverageWith:
-    """Send the host our parameters, and take its answer."""
+    """Send our parameters to the host, and load the mean that it returns."""
 
     uid: ExpertUID
     epoch: int
@@ -183,7 +183,7 @@ class StopServing:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """Tell this peer that the replica is one no more."""
+    """Notify this peer that the replica has ended."""
 
     uid: ExpertUID
     epoch: int
@@ -195,20 +195,20 @@ Effect: TypeAlias = Appoint | Name | Replicate | RefuseReplica | AverageWith | S
 
 @dataclass(slots=True)
 class _Own:
-    """An expert of ours."""
+    """An expert that we host."""
 
     epoch: int
     heard_s: dict[PeerID, float] = field(default_factory=dict)
     """Our replicas, with when each last averaged."""
     admitted_s: dict[PeerID, float] = field(default_factory=dict)
-    """When each was last let average, whatever came of it."""
+    """When each replica was last admitted to average, whatever the outcome."""
     wanted_s: float = -math.inf
     """When it last was popular."""
 
 
 @dataclass(slots=True)
 class _Serving:
-    """An expert of another node that we answer for."""
+    """Another node's expert that we serve as a replica."""
 
     epoch: int
     host: PeerID
@@ -219,12 +219,12 @@ class _Serving:
 
 @dataclass(slots=True)
 class Replicas:
-    """The core. See the top of this file.
+    """The replication core; see the module docstring.
 
     Args:
-      each: replicas of every expert, as far as nodes have room.
-      popular: an expert that takes more of its host's time has one more.
-      average_s: between two averagings.
+      each: replicas per expert, capacity permitting.
+      popular: an expert that takes a larger fraction of its host's time gets one more.
+      average_s: the interval between averages.
     """
 
     me: PeerID
@@ -232,11 +232,11 @@ class Replicas:
     popular: float
     average_s: float
     wake_at_s: float = math.inf
-    """It goes by Measured, and needs no Tick."""
+    """Measured events drive this core, so it needs no Tick."""
     own: dict[ExpertUID, _Own] = field(default_factory=dict)
     serving: dict[ExpertUID, _Serving] = field(default_factory=dict)
     averages: int = 0
-    """Averagings with hosts that came to something."""
+    """Successful averages with hosts."""
     _fetching: dict[ExpertUID, SnapshotOffer] = field(default_factory=dict)
     _appointing: set[ExpertUID] = field(default_factory=set)
     _asked_s: dict[PeerID, float] = field(default_factory=dict)
@@ -283,9 +283,9 @@ class Replicas:
         return own is not None and own.epoch == generation and peer in own.heard_s
 
     def admits(self, uid: ExpertUID, peer: PeerID, now_s: float) -> bool:
-        """Tell whether a replica may average now, and note that it does.
+        """Return whether a replica may average now, and record it if so.
 
-        Each averaging may replace half of what the expert is: ten at once would leave nothing of it.
+        Each average may replace half of the expert, so ten at once would overwrite it entirely.
         """
         admitted_s = self.own[uid].admitted_s
         if now_s - admitted_s.get(peer, -math.inf) < self.average_s / 2:
@@ -294,7 +294,7 @@ class Replicas:
         return True
 
     def forget(self, uid: ExpertUID) -> None:
-        """We host this one ourselves from now on."""
+        """Drop the replica of an expert that we now host ourselves."""
         self.serving.pop(uid, None)
 
     # --- as a host ---
@@ -330,7 +330,7 @@ class Replicas:
         return [Release(uid, own.epoch, peer) for peer in surplus]
 
     def _appoint(self, event: Measured) -> Sequence[Effect]:
-        """Ask the node with most room, for the expert that takes most of our time."""
+        """Ask the node with the most spare capacity to replicate our busiest expert."""
         now_s = event.now_s
         wanting = [
             uid
@@ -441,7 +441,7 @@ class Replicas:
         return ()
 
     def _make_room(self) -> Sequence[Effect]:
-        """Hosting goes before answering for others."""
+        """Hosting takes priority over serving replicas."""
         surplus = len(self.serving) + len(self._fetching) - max(0, self._free)
         latest = sorted(self.serving)[: max(0, surplus)]
         return [effect for uid in latest for effect in self._stop(uid, tell=True)]

@@ -1,13 +1,13 @@
-"""What an earlier life of this node has left on its disk, and what becomes of it.
+"""Decides what a restarted node does with the expert snapshots on its disk.
 
-- What it had last, as far as it saw, it takes back at once: from the newest copy of its own state that anybody keeps, unless
-  somebody has gone on with it. Who has begun it anew has not.
-- If the versions differ by more than `LEAD_MIN`, the further one stays: the host may have gone on from a stale snapshot.
-  A host that does not answer is asked again.
-- A stale copy may change hands before its host learns of the return, and so get the higher generation. For a minute after an
-  expert was taken back, the versions are therefore compared again whenever it is superseded.
-- Whatever else it has not seen alive it leaves to its host for a minute: all may have been away, and come back in any order.
-- The directory may still name hosts that died with it: a record of a generation that it knew before shows nobody alive.
+- It immediately reclaims the experts that it last hosted, from the newest copy of its own state on any
+  keeper, unless another node has continued training them. Reinitializing does not count as continuing.
+- If the versions differ by more than `LEAD_MIN`, the higher one wins, because the new host may have
+  resumed from a stale snapshot. A host that does not respond is asked again.
+- A stale copy may be handed over before its host learns of the return, and so get the higher generation.
+  For a minute after reclaiming an expert, versions are therefore compared again if it is superseded.
+- Other experts not seen alive are left to their hosts for a minute: all nodes may restart, in any order.
+- The DHT may still list hosts that went down with it, so a generation it already knew proves no liveness.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 
 RETURN_S: Final = 60.0
-"""So long a node that comes back leaves to their hosts the experts that nobody has: they may come back as well."""
+"""How long a restarted node leaves orphans to their former hosts, which may also return."""
 LEAD_MIN: Final = 32
 """An expert's steps. A smaller lead is not worth a change of hosts, or a warning."""
 
@@ -37,10 +37,10 @@ def is_outdated(offer: SnapshotOffer | None, epoch: int, version: int) -> bool:
 
 
 def _is_last(offer: SnapshotOffer, memory: Memory) -> bool:
-    """Tell whether we saw nobody continue after this copy of ours.
+    """Return whether we saw no node continue from this copy of ours.
 
-    An expert that we began anew may have a lower generation than its lost predecessor. Such a copy
-    counts once it has enough steps to be compared.
+    An expert that we reinitialized may have a lower generation than its lost predecessor. Such a
+    copy counts once it has enough steps to be compared.
     """
     is_restarted = changes(offer.epoch) == 1 and next(reversed(memory.hosts)) == offer.epoch
     return memory.is_newest(offer) or (is_restarted and offer.version > LEAD_MIN)
@@ -56,20 +56,20 @@ def _host_version(event: OffersFound, live: Sequence[HostRecord]) -> int | None:
 
 @dataclass(slots=True)
 class Returning:
-    """Of one node; empty where there was no earlier life."""
+    """One node's recovery state. Empty on its first start."""
 
     me: PeerID
     ours: dict[ExpertUID, int] = field(default_factory=dict)
-    """What is to be taken back, with the generations that we had."""
+    """The experts to reclaim, with the generations in which we hosted them."""
     until_s: float = -math.inf
-    """So long is the rest left to its hosts."""
+    """Other experts are left to their hosts until this time."""
     _versions: dict[ExpertUID, int] = field(default_factory=dict)
     _generations: dict[ExpertUID, set[int]] = field(default_factory=dict)
-    """Those of our own copies: the one on disk, and each in which it was taken back."""
+    """The generations of our own copies: the one on disk, and each in which it was reclaimed."""
     _regained: dict[ExpertUID, int] = field(default_factory=dict)
-    """What was taken back, is hosted here, and may be further than other copies; with its generation."""
+    """Reclaimed experts hosted here that may be ahead of other copies, with their generations."""
     _unanswered: set[ExpertUID] = field(default_factory=set)
-    """Experts whose later host was asked in vain."""
+    """Experts whose later host did not respond."""
     _compares_until_s: float = -math.inf
 
     def restore(
@@ -79,7 +79,7 @@ class Returning:
         seen: Mapping[ExpertUID, Sequence[Seen]],
         offers: Mapping[ExpertUID, SnapshotOffer],
     ) -> None:
-        """Remember whom we saw as hosts, and what we had; see `Placement.restore`."""
+        """Restore the observed hosts and our former experts; see `Placement.restore`."""
         for uid, memory in memories.items():
             offer = offers.get(uid)
             if offer is not None:  # it counted when it was taken, also if what was seen is lost
@@ -116,11 +116,11 @@ class Returning:
             known.pop(uid, None)
 
     def leaves_alone(self, memory: Memory, now_s: float) -> bool:
-        """Tell whether an expert that nobody has is its host's to take back."""
+        """Return whether an orphan is reserved for its former host."""
         return now_s < self.until_s and not memory.alive
 
     def is_ours_still(self, uid: ExpertUID, live: Sequence[HostRecord]) -> bool:
-        """Tell whether nobody has gone on with what we had, from that or from something later."""
+        """Return whether no node has continued training from our state or a later one."""
         return not live or live[0].epoch < self.ours[uid] or changes(live[0].epoch) == 1
 
     def may_be_further(self, uid: ExpertUID) -> bool:
@@ -153,7 +153,7 @@ class Returning:
     def newest_of_ours(
         self, event: OffersFound, memory: Memory
     ) -> tuple[SnapshotOffer, tuple[PeerID, ...]] | None:
-        """Return the newest copy of what we had that has not failed, with who keeps it."""
+        """Return the newest copy of our former expert that has not failed to fetch, and its keepers."""
         ours = [
             offer
             for _, offer in event.offers

@@ -1,11 +1,11 @@
-"""Beam search for the experts with the highest scores among those that are alive (arXiv:2002.04013, section 3.2).
+"""Beam search for the highest-scoring live experts (arXiv:2002.04013, section 3.2).
 
-An expert's score is the sum of its coordinates' scores. The search walks down the grid: at each coordinate it keeps the
-`beam` best prefixes under which something is alive. What is not known is looked up, best first; the search goes on with what
-is known once everything it asked for was answered, or its patience is over: no search waits for one slow peer.
+An expert's score is the sum of its coordinates' scores. At each coordinate the search keeps the
+`beam` best prefixes that have live experts. Unknown prefixes are looked up, best first. The search
+continues once all its lookups have returned or its deadline passes, so a slow peer cannot block it.
 
-hivemind's search, with two faults of it avoided: an empty prefix inside a grid of three and more dimensions is remembered as
-empty, and an empty first beam finds nothing instead of failing.
+This is hivemind's search with two fixes: an empty inner prefix of a grid with three or more
+dimensions is cached as empty, and an empty first beam returns no experts instead of failing.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ IN_FLIGHT_MAX: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class LookUp:
-    """These must be looked up before the search can go on; it has asked for them just now or earlier."""
+    """The search is blocked on lookups, which it has requested now or earlier."""
 
     prefixes: tuple[Prefix, ...]
-    """Only those it has not asked for before."""
+    """Only the newly requested prefixes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,12 +43,12 @@ Step: TypeAlias = LookUp | Found
 
 
 class BeamSearch:
-    """One search. Call `proceed` to begin, whenever something was learned, and when `until_s` is reached.
+    """One search. Call `proceed` at the start, after each lookup result, and at `until_s`.
 
     Args:
-      scores: of each coordinate, by dimension. For many rows at once: of each coordinate the largest of the rows'.
+      scores: per dimension and coordinate. For a batch of rows, the maximum over the rows.
       beam: experts wanted, and prefixes kept at each coordinate.
-      until_s: what has not been learned by then is done without.
+      until_s: the deadline, after which missing lookups are ignored.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class BeamSearch:
         self._asked: set[Prefix] = set()
 
     def proceed(self, view: PrefixView, now_s: float) -> Step:
-        """Walk as far down as what is known reaches."""
+        """Descend the grid as far as the cached view allows."""
         layer, scores = self._grid.layer, self._scores
         places: list[tuple[float, Place]] = [(0.0, ())]
         if len(scores) > 1:

@@ -13,9 +13,9 @@ from murmura.protocols.run import ByteTransformerSpec, RunSpec, ScriptExpertsSpe
 from murmura.protocols.schema import Fraction, Natural, Range, SchemaError, Size
 
 COSINE_WIDTH: Final = 16
-"""Of the space in which cosines are taken: small, as in X-MoE, so that inputs stay spread."""
+"""Dimension of the cosine scoring space. It is small, as in X-MoE, so that inputs stay spread."""
 EXPERTS_MAX: Final = 4096
-"""In all layers of a run: every node that hosts watches all of them."""
+"""Across all layers of a run, because every hosting node watches all experts."""
 COMPETE_SHARE: Final = 0.05
 COMPETE_CHALLENGERS: Final = 6
 
@@ -133,7 +133,7 @@ class MoeSpec:
             yield from grid.uids()
 
     def averaging(self) -> GossipSpec:
-        """Return how trainers keep the rest of the model together: plain averaging of all with all, from the same start."""
+        """Return the gossip settings for the trunk: plain all-to-all averaging from a common start."""
         return GossipSpec(
             neighbours="full",
             correct=False,

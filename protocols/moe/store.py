@@ -1,4 +1,4 @@
-"""Which snapshots a node keeps of experts that others host: of each expert one, the newest of the host that the directory names."""
+"""A keeper's snapshots of other nodes' experts: for each, the newest from the host in the DHT."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 
 Verdict: TypeAlias = Literal["fetch", "kept", "old", "overtaken"]
-"""`fetch`: it is wanted. `kept`: it is here. `old`: a newer one is here. `overtaken`: the directory names another host, or
-does not name this one yet."""
+"""`fetch`: it is wanted. `kept`: it is stored. `old`: a newer one is stored. `overtaken`: the DHT
+lists another host, or does not list this one yet.
+"""
 
 
 class Store:
-    """What is kept. Signatures are checked before."""
+    """The stored snapshots. The caller verifies signatures."""
 
     def __init__(self) -> None:
         self._offers: dict[ExpertUID, SnapshotOffer] = {}
@@ -27,13 +28,13 @@ class Store:
     def judge(
         self, uid: ExpertUID, offer: SnapshotOffer, host_records: Sequence[HostRecord]
     ) -> Verdict:
-        """Say what to do about a snapshot that its host wants kept.
+        """Decide whether to fetch a snapshot that its host asks us to keep.
 
-        Anybody can sign for any generation. So only the host that the directory names is heard, though somebody else's seems newer;
-        and, while it names none, the one of what is here in the same generation. Whoever asks us later may take it for a host's.
+        Any peer can sign for any generation, and others may later trust what we keep. So accept only the
+        host that the DHT lists or, if it lists none, the stored snapshot's host in the same generation.
 
         Args:
-          host_records: the expert's hosts, as far as is known, the rightful one first.
+          host_records: the expert's known hosts, the rightful one first.
         """
         kept = self._offers.get(uid)
         if kept is not None and kept.root == offer.root:
@@ -47,14 +48,14 @@ class Store:
         return "fetch" if newer else "old"
 
     def put(self, uid: ExpertUID, offer: SnapshotOffer, host_records: Sequence[HostRecord]) -> bool:
-        """Keep one that was fetched, unless something better has come meanwhile."""
+        """Store a fetched snapshot, unless a better one has arrived meanwhile."""
         if self.judge(uid, offer, host_records) != "fetch":
             return False
         self._offers[uid] = offer
         return True
 
     def put_own(self, uid: ExpertUID, offer: SnapshotOffer) -> bool:
-        """Keep the last snapshot of an expert that we gave up to a better claim, unless a newer one is here."""
+        """Store the last snapshot of an expert lost to a better claim, unless a newer one is stored."""
         kept = self._offers.get(uid)
         if kept is not None and kept.age >= offer.age:
             return False

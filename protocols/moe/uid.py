@@ -1,7 +1,7 @@
-"""Names of experts. `ffn0.3.17` is the expert at place (3, 17) of the grid of layer `ffn0`.
+"""Expert names. `ffn0.3.17` is the expert at position (3, 17) in the grid of layer `ffn0`.
 
-A grid may be mostly empty. The directory has one key for each prefix of a place, the last coordinate left out:
-`ffn0.3` lists what is alive below it, so that a search walks down the grid one coordinate at a time.
+A grid may be sparse. The DHT has one key for each proper prefix of a position: `ffn0.3` lists the
+live entries below it, so that a search descends the grid one coordinate at a time.
 """
 
 from __future__ import annotations
@@ -25,8 +25,6 @@ _UID: Final = re.compile(r"([A-Za-z][A-Za-z0-9_-]{0,31})((?:\.(?:0|[1-9][0-9]{0,
 
 @dataclass(frozen=True, slots=True, order=True)
 class ExpertUID:
-    """An expert's name."""
-
     layer: str
     place: Place
 
@@ -62,7 +60,7 @@ class ExpertUID:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Prefix:
-    """A layer and the first coordinates of a place."""
+    """A layer and the leading coordinates of a grid position."""
 
     layer: str
     place: Place
@@ -72,13 +70,13 @@ class Prefix:
 
     @property
     def topic(self) -> str:
-        """Its key in the directory, within the run (`protocols.records.run_key`)."""
+        """Its DHT key within the run (`protocols.records.run_key`)."""
         return f"experts/{self}"
 
 
 @dataclass(frozen=True, slots=True)
 class Grid:
-    """The places of one layer's experts."""
+    """The positions of one layer's experts."""
 
     layer: str
     sizes: Place
@@ -97,7 +95,7 @@ class Grid:
         )
 
     def uids(self) -> Iterator[ExpertUID]:
-        """Yield every place, occupied or not, in order."""
+        """Yield every position, occupied or not, in order."""
         for place in itertools.product(*(range(size) for size in self.sizes)):
             yield ExpertUID(self.layer, place)
 

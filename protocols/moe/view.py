@@ -1,14 +1,14 @@
-"""Which experts are alive and where, as far as the directory has said lately: a cache of what is under each prefix.
+"""A cache of the DHT records under each prefix: which experts are alive, and where.
 
 Rules:
-- What is known is used at once, however old, until its records expire; it is refreshed in the background.
-- A prefix under which nothing is alive is remembered as empty for `negative_s`, and no longer: somebody may have come.
-- A host that does not answer is doubted: its records count for nothing until it has written a newer one.
-- One whose experts answer wrongly is not heard for a while, whatever it writes.
-- Of several hosts of one expert those of the highest generation count: an older host has been replaced and may not know it. An
-  generation that no expert can come to was made up and does not count.
-- A host names the replicas of its expert: they are asked too, and still are while its record lives, when it answers no more.
-- A prefix that only a search has wanted is forgotten when none wants it any more: a large grid is not watched as a whole.
+- Cached records are used immediately, however old, until they expire. They refresh in the background.
+- A prefix without live experts is cached as empty for only `negative_s`, since a host may join.
+- An unresponsive host's records are ignored until it publishes a newer one.
+- A host whose experts return wrong outputs is ignored for a while, whatever it publishes.
+- Only hosts of an expert's highest generation count: an older one may not know that it was replaced.
+  An unreachably high generation is fabricated, and ignored.
+- The replicas that a host lists are called too, until its record expires, even if the host is down.
+- A prefix used only by searches is evicted once unused, so a large grid is never watched as a whole.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from murmura.protocols.moe.messages import Stated
 from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
 
 UNUSED_S: Final = 60.0
-"""So long is a prefix looked up again after the last search that wanted it."""
+"""How long a prefix keeps being refreshed after the last search that used it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class HostStatement:
 
 @dataclass(frozen=True, slots=True, order=True)
 class HostRecord:
-    """A host's word that it has an expert. Sorted, the first is the one that others must give way to."""
+    """A host's claim to an expert. The claim that sorts first wins."""
 
     rank: tuple[int, bytes] = field(init=False, repr=False)
     epoch: int
@@ -58,15 +58,15 @@ class _Known:
     """All peers that may hold records were asked, not only the first that held some."""
     statements: dict[PeerID, HostStatement]
     children: dict[int, list[tuple[Stated, HostStatement]]]
-    """Coordinate -> (line, whose statement it is in)."""
+    """Coordinate -> (entry, the statement that contains it)."""
 
 
 class PrefixView:
-    """What is known under each prefix.
+    """The cached records under each prefix.
 
     Args:
-      fresh_s: a prefix in use is due for another look after this.
-      negative_s: so long is an empty prefix not asked again by a search.
+      fresh_s: the refresh interval of a prefix in use.
+      negative_s: how long searches treat an empty prefix as empty without a new lookup.
     """
 
     def __init__(self, *, fresh_s: float, negative_s: float | None = None) -> None:
@@ -76,7 +76,7 @@ class PrefixView:
         self._wanted: dict[Prefix, float] = {}
         """Until when each is kept fresh."""
         self._doubted: dict[PeerID, float] = {}
-        """Records issued up to then count for nothing."""
+        """Each host's records issued up to this time are ignored."""
         self._distrusted_until_s: dict[PeerID, float] = {}
         self._own: dict[ExpertUID, int] = {}
         self._own_replicas: dict[ExpertUID, tuple[PeerID, ...]] = {}
@@ -87,7 +87,7 @@ class PrefixView:
         self._wanted.update(dict.fromkeys(prefixes, math.inf))
 
     def use(self, prefix: Prefix, now_s: float) -> None:
-        """A search looks at this one: keep it fresh for a while."""
+        """Keep a prefix fresh for a while, because a search uses it."""
         self._wanted[prefix] = max(self._wanted.get(prefix, 0.0), now_s + UNUSED_S)
 
     @property
@@ -95,7 +95,7 @@ class PrefixView:
         return sorted(self._wanted)
 
     def due(self, now_s: float) -> Sequence[Prefix]:
-        """Return the wanted prefixes that were not looked up for `fresh_s`, the longest ago first. Forget the unused."""
+        """Return the wanted prefixes older than `fresh_s`, oldest first, and evict unused ones."""
         for prefix in [p for p, until_s in self._wanted.items() if until_s < now_s]:
             del self._wanted[prefix]
         for prefix in self._known.keys() - self._wanted.keys():
@@ -112,10 +112,10 @@ class PrefixView:
         asked_s: float,
         whole: bool = True,
     ) -> None:
-        """Take what the directory has under a prefix: all of it; what is not there any more is gone.
+        """Replace the cached records of a prefix with a lookup result.
 
         Args:
-          whole: false for what the first peer that holds something has, which counts only while nothing is known.
+          whole: False for the first non-empty response, which is used only while nothing is cached.
         """
         before = self._known.get(prefix)
         if before is not None and (before.asked_s > asked_s or not whole):
@@ -129,7 +129,7 @@ class PrefixView:
         self._known[prefix] = _Known(asked_s, whole, kept, children)
 
     def doubt(self, peer: PeerID) -> None:
-        """It does not answer."""
+        """Ignore the current records of an unresponsive host."""
         issued = [
             known.statements[peer].issued_s
             for known in self._known.values()
@@ -139,7 +139,7 @@ class PrefixView:
         self._doubted[peer] = newest_s
 
     def distrust(self, peer: PeerID, until_s: float) -> None:
-        """Its experts answer wrongly: it does not count until then."""
+        """Ignore a host that returned wrong outputs, until the given time."""
         self._distrusted_until_s[peer] = until_s
 
     def own(
@@ -148,18 +148,18 @@ class PrefixView:
         experts: Mapping[ExpertUID, int],
         replicas: Mapping[ExpertUID, tuple[PeerID, ...]] | None = None,
     ) -> None:
-        """Say what this node hosts, with generations and who answers for it as well: known at once, without the directory."""
+        """Set this node's experts, with generations and replicas. Takes effect without the DHT."""
         self._me, self._own, self._own_replicas = me, dict(experts), dict(replicas or {})
 
     # --- reading ---
 
     def asked_s(self, prefix: Prefix) -> float:
-        """Return when the look began that told what is known of a prefix."""
+        """Return the start time of the lookup that produced a prefix's cached records."""
         known = self._known.get(prefix)
         return known.asked_s if known is not None else -math.inf
 
     def children(self, prefix: Prefix, now_s: float) -> Sequence[int] | None:
-        """Return the next coordinates under which something is alive, in order; None when a look is needed to know."""
+        """Return the next coordinates that have live experts, in order; None if a lookup is needed."""
         known = self._known.get(prefix)
         own = {
             uid.place[len(prefix.place)]
@@ -178,7 +178,7 @@ class PrefixView:
         return sorted(alive)
 
     def host_records(self, uid: ExpertUID, now_s: float) -> Sequence[HostRecord]:
-        """Return who says that it has this expert, older generations included, the rightful one first."""
+        """Return all claims to this expert, including older generations, the rightful one first."""
         known = self._known.get(Prefix(uid.layer, uid.place[:-1]))
         lines = known.children.get(uid.place[-1], []) if known is not None else []
         host_records = {
@@ -200,7 +200,7 @@ class PrefixView:
         ]
 
     def answering(self, uid: ExpertUID, now_s: float) -> Sequence[HostRecord]:
-        """Return whom to ask for this expert: its hosts, then its replicas."""
+        """Return the peers to call for this expert: its hosts, then its replicas."""
         hosts = self.hosts(uid, now_s)
         return [
             *hosts,
@@ -212,7 +212,7 @@ class PrefixView:
         ]
 
     def _replicas(self, uid: ExpertUID, now_s: float) -> Sequence[HostRecord]:
-        """Return who answers for an expert beside its host, as its host said; also when the host does not answer any more."""
+        """Return the replicas that an expert's host listed, even if that host is now unresponsive."""
         if uid in self._own:
             lines = [(self._own[uid], peer) for peer in self._own_replicas.get(uid, ())]
         else:
@@ -252,7 +252,7 @@ class PrefixView:
         return sorted(uid for uid in found if uid in grid)
 
     def complete(self, grids: Iterable[Grid]) -> bool:
-        """Tell whether every prefix of these grids was looked up at least once, wholly."""
+        """Return whether every prefix of these grids has had a complete lookup."""
         known = (self._known.get(prefix) for grid in grids for prefix in grid.prefixes())
         return all(of is not None and of.whole for of in known)
 
@@ -266,7 +266,7 @@ class PrefixView:
         return fresh and self._is_heard(statement, now_s)
 
     def _is_heard(self, statement: HostStatement, now_s: float) -> bool:
-        """What we host we know ourselves: a record of ours may be of an earlier life."""
+        """Ignore our own records: they may predate a restart, and we know what we host."""
         if statement.until_s <= now_s or statement.peer == self._me:
             return False
         return now_s >= self._distrusted_until_s.get(statement.peer, -math.inf)

@@ -1,8 +1,8 @@
 """A run: everything peers must agree on to train one model. Its hash is the RunID.
 
-A run has a mode, and one table of settings named like it. The tables of all modes are in `protocols.run.tables`; each
-is defined beside the core that reads it. A volunteer's own wishes (threads, rates, paths) are not here but in
-node.host.config; reading the TOML file, with its line numbers and hints, is node.run.file's.
+A run has a mode, and a settings table of the same name. Each table is defined beside the core that reads
+it, and registered in `protocols.run.tables`. Local settings (threads, rates, paths) are in
+`node.host.config`. TOML parsing, with line numbers and hints, is in `node.run.file`.
 """
 
 from murmura.protocols.run.data import (

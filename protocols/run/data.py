@@ -1,4 +1,4 @@
-"""`[data]`: what is learned from. A union by `kind`. A node whose files hash differently does not train."""
+"""`[data]`: the training data, a union tagged by `kind`. A node whose data hash differs does not train."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CodePage: TypeAlias = Literal[
     "cp437", "cp850", "cp852", "cp866", "cp874", "cp932", "cp949", "big5", "gb18030", "euc-jp",
     "iso8859-2", "iso8859-15", "koi8-r", "koi8-u", "mac-roman",
 ]  # fmt: skip
-"""Each under one name, since it is hashed with the run."""
+"""Each has a single spelling, because it is part of the run's hash."""
 _Around: TypeAlias = Annotated[str, Size(0, 8192)]
 
 

@@ -1,4 +1,4 @@
-"""Files that a run names by one hash: that of the list of them. Who knows it can check the list, and with the list each file."""
+"""File lists. A run stores the hash of a list, which verifies the list and, through it, each file."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from murmura.protocols.errors import RemoteProtocolError
 LIST_BYTES_MAX: Final = 256 * 1024
 FILE_BYTES_MAX: Final = 1 << 44
 _LINE: Final = re.compile(r"([0-9a-f]{64}) (0|[1-9][0-9]{0,13}) ([A-Za-z0-9][A-Za-z0-9._-]{0,127})")
-"""Hash, size, name. No name leads out of a folder, or hides in it."""
+"""Hash, size, name. A name can neither escape its directory nor be a hidden file."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -32,12 +32,12 @@ def list_of(files: Iterable[NamedFile]) -> bytes:
 
 
 def digest_of(files: Iterable[NamedFile]) -> str:
-    """Return what a run calls these files."""
+    """Return the hash by which a run refers to these files."""
     return hashlib.sha256(list_of(files)).hexdigest()
 
 
 def list_untrusted(raw: bytes, sha256: str) -> tuple[NamedFile, ...]:
-    """Read a list that somebody sent or left on a disk. Raises RemoteProtocolError when it is not the one with this hash."""
+    """Parse a list from a peer or from disk. Raises RemoteProtocolError if it does not match this hash."""
     if len(raw) > LIST_BYTES_MAX or hashlib.sha256(raw).hexdigest() != sha256:
         raise RemoteProtocolError("these bytes are not the list that was asked for")
     found = []

@@ -1,4 +1,4 @@
-"""Which models can learn from which data, where every peer trains the whole."""
+"""Which models are compatible with which data, in modes where every peer trains the whole model."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _CANNOT: Final = {
 
 
 def check_learns(run: RunSpec) -> None:
-    """Refuse a model that cannot learn from the run's data. Raises SchemaError. Installed models may learn from anything."""
+    """Raise SchemaError if the model cannot train on the run's data. Installed models accept any data."""
     data, model = run.data.kind, run.model.kind
     cannot = model != "script" if data == "script" else model in _CANNOT[data]
     if cannot:

@@ -1,4 +1,4 @@
-"""`[model]`: which network. A union by `kind`, each kind with keys of its own."""
+"""`[model]`: the architecture, a union tagged by `kind`. Each kind has its own keys."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 from murmura.protocols.schema import Range, SchemaError, Size
 
 Dtype: TypeAlias = Literal["float32", "float64"]
-"""Both are exact enough that replicas agree; narrower ones are not offered yet."""
+"""Both are precise enough for replicas to agree. Lower precisions are not supported yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -187,18 +187,18 @@ class HuggingFaceSpec:
 
     @property
     def end_parameters(self) -> int:
-        """Of the embedding, and again of the output."""
+        """The parameter count of the embedding, and equally of the output layer."""
         return self.vocabulary * self.width
 
     @property
     def layer_parameters(self) -> int:
-        """Of one layer, as if all were alike."""
+        """The parameter count of one layer, assuming that all are equal."""
         ends = self.end_parameters * (1 if self.tied else 2)
         return max(1, (self.parameters - ends) // self.layers)
 
     @property
     def trained_share(self) -> float:
-        """Of a layer's numbers, those that are trained: of a square matrix for each target, about."""
+        """The approximate trained fraction of a layer's parameters, assuming a square matrix per target."""
         return 1.0 if self.lora is None else min(1.0, 2.0 * self.lora.rank / self.width)
 
 
@@ -234,4 +234,4 @@ ModelSpec: TypeAlias = (
 )
 
 LayeredModelSpec: TypeAlias = ByteTransformerSpec | HuggingFaceSpec | InstalledModelSpec
-"""Models that can be cut between layers."""
+"""Models that can be split between layers."""

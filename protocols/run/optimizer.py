@@ -1,4 +1,4 @@
-"""`[optimizer]`: how parameters follow gradients. A union by `kind`."""
+"""`[optimizer]`: the optimizer and its schedule, a union tagged by `kind`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ NonNegative: TypeAlias = Annotated[float, Range(0.0)]
 AboveZero: TypeAlias = Annotated[float, Range(1e-12)]
 
 _OMITTED: Final = -1.0
-"""Where `lr_min` is not given; nobody can write it, and nobody ever sees it."""
+"""The sentinel for an omitted `lr_min`. Users can neither set nor see it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,6 +1,6 @@
-"""What a node tells anybody who asks: the services `status` and `run`. Specified in protocols/README.md.
+"""The public `status` and `run` services. Specified in protocols/README.md.
 
-A stranger learns what a volunteer would put on a public page: no addresses of others, no paths, no keys.
+A non-member learns only what is safe to publish: no other peers' addresses, no paths and no keys.
 """
 
 from __future__ import annotations
@@ -22,27 +22,27 @@ CONTRIBUTIONS_REQUEST: Final = {"contributions": True}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublicStatus:
-    """The answer to any request on the `status` service. Of a private run nothing is told to who does not prove its key:
-    all is None then, and says only that the node is up.
+    """The reply of the `status` service. For a private run, a requester without proof of the run key
+    gets None in every field, which shows only that the node is up.
     """
 
     software: Annotated[str, Size(0, 64)] | None = None
     state: Annotated[str, Size(0, 32)] | None = None
-    """A LifeState; text here, since a later version may know more of them."""
+    """A LifecycleState, as text because a later release may add states."""
     state_seconds: Annotated[float, Range(0.0)] | None = None
     run: RunID | None = None
-    """None before the node knows its run, too."""
+    """Also None until the node knows its run."""
     run_name: Annotated[str, Size(0, 64)] | None = None
     mode: Annotated[str, Size(0, 32)] | None = None
     in_run: bool | None = None
-    """It takes part in the run already, so nobody else is to begin it."""
+    """The node is already in the run, so no other node should create it."""
     role: Annotated[str, Size(0, 64)] | None = None
     """What it does in the run: `stage 1`, `trains`."""
     step: Natural | None = None
-    """Optimizer steps: of the run where peers share them, else its own."""
+    """Optimizer steps: the run's if peers share steps, otherwise the node's own."""
     peers: Natural | None = None
     time_s: Annotated[float, Range(0.0)] | None = None
-    """The node's clock, Unix seconds, so that the asker can tell how far the two are apart."""
+    """The node's clock in Unix seconds, so that the requester can measure the skew."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,17 +59,17 @@ class RunRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunReply:
-    """The run as it is hashed; the asker checks the hash before it looks inside."""
+    """The run's canonical bytes. The requester verifies the hash before decoding them."""
 
     canonical: Annotated[bytes, Size(1, RUN_BYTES_MAX)]
 
 
 def public_status_untrusted(message: Any) -> PublicStatus:
-    """Read a status answer. Raises RemoteProtocolError only."""
+    """Decode a status reply. Raises RemoteProtocolError only."""
     detailed = isinstance(message, dict) and "contributions" in message
     return decode_untrusted(DetailedStatus if detailed else PublicStatus, message)
 
 
 def run_reply_untrusted(message: Any) -> RunReply:
-    """Read a run answer; the bytes inside are still to be checked. Raises RemoteProtocolError only."""
+    """Decode a run reply, without verifying the run's bytes. Raises RemoteProtocolError only."""
     return decode_untrusted(RunReply, message)

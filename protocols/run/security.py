@@ -1,4 +1,4 @@
-"""`[security]`: what the peers of a run do about members that lie. Without it they believe each other, as far as the mode does."""
+"""`[security]`: defences against Byzantine members. Without it, only the mode's own checks apply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The run as a whole: the rules between its tables, its canonical bytes, and its hash."""
+"""The whole run: constraints between its tables, its canonical bytes and its hash."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class ChecksRun(Protocol):
     """A table with rules that concern other tables."""
 
     def check_run(self, run: RunSpec) -> None:
-        """Raise SchemaError when the run cannot be trained this way; its path is the run file's."""
+        """Raise SchemaError, with a path into the run file, if the run cannot be trained this way."""
         ...
 
 
@@ -235,7 +235,7 @@ def common_fields() -> tuple[str, ...]:
 
 
 def run_from_plain(data: Any) -> RunSpec:
-    """Build a run from what TOML or msgpack gave. Raises SchemaError."""
+    """Build a run from decoded TOML or msgpack. Raises SchemaError."""
     if not isinstance(data, dict):
         raise SchemaError("", "must be a table")
     mode = data.get("mode", DEFAULT_MODE)
@@ -278,7 +278,7 @@ def _unknown_mode(mode: Any) -> SchemaError:
 
 
 class UnknownRunError(RemoteProtocolError):
-    """The run that was asked for, by its hash, wants something that this program does not know. Nobody will send another."""
+    """The run matches the requested hash but needs an unsupported feature, so retrying cannot help."""
 
 
 def run_from_canonical_bytes_untrusted(raw: bytes, expected: RunID) -> RunSpec:

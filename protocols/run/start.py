@@ -1,7 +1,7 @@
-"""`[start]`: the checkpoint of another run that this one goes on from. Without it a run begins at step 0.
+"""`[start]`: another run's checkpoint to resume from. Without it, a run starts at step 0.
 
-A whole checkpoint is many files, each on the disk of whoever held that part. Its hash is that of the list of them, so
-that whoever knows it can check the list, and with the list each file by itself.
+A complete checkpoint has one file per part, each on the disk of that part's host. Its hash is that of
+the file list, which verifies the list and, through it, each file separately.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Which modes there are, as far as a run file goes: mode -> the shape of its table.
+"""The registry of modes for run files: mode -> the schema of its table.
 
-A table is a frozen dataclass beside the mode's core. It may define `check_run(run)`, which raises SchemaError when other
-parts of the run do not suit it, and says with `CAN_START = True` that its mode knows `[start]`. Nothing is ever added here by what comes from the network.
+A table is a frozen dataclass beside the mode's core. It may define `check_run(run)`, which raises
+SchemaError for an incompatible run, and set `CAN_START = True` if the mode supports `[start]`. Network
+input never adds an entry.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 
 
 class Tables(Mapping[str, type]):
-    """The shapes by mode. Those that come with the program are imported when they are first asked for: they stand on this package.
+    """The table schemas by mode. Built-in ones are imported lazily, because they depend on this package.
 
     Args:
       places: mode -> `module:class`.
@@ -49,7 +50,7 @@ TABLES: Final = Tables(
 
 
 def register_table(mode: str, table: type) -> None:
-    """Make a mode known. For programs that bring a mode of their own; call it before any run is read."""
+    """Register a custom mode. Call this before any run is read."""
     if mode in TABLES and TABLES[mode] is not table:
         raise ValueError(f"there is a mode {mode!r} already")
     TABLES.add(mode, table)

@@ -1,4 +1,4 @@
-"""`[training]` and `[deadlines]`: what every mode needs to know."""
+"""`[training]` and `[deadlines]`: the settings that all modes share."""
 
 from __future__ import annotations
 

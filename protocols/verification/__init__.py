@@ -1,1 +1,1 @@
-"""Verified rounds: members sign what they hand in, recompute each other's work, and prove to anybody who has lied."""
+"""Verified rounds: members sign and recompute each other's work, and prove any cheating."""

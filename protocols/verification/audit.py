@@ -1,25 +1,25 @@
-"""One member's part in finding out who hands in what it has not computed. The core.
+"""The core that audits verified rounds, to detect members that submit work they did not compute.
 
 Once the mean of an exchange is agreed on:
-  1. All reveal the secrets that they have committed to, with the commitments and the sums that they were given: who has signed
-     two is found out here. The secrets draw a few validators and whose work each recomputes (`drawing`).
-  2. A validator whose outcome is another one accuses, and names a chunk as it was handed in.
-  3. Every judge recomputes that work and signs a verdict: whose own work is used already (`probation`) is one. More than half
-     of those in the exchange, and in the run, decide, and their signatures are the evidence: against the accused, or against who
-     accused it falsely. A verdict covers the whole work, so a judge acquits only after comparing all of it: a cheater's friend
-     could otherwise obtain an acquittal by naming a correct chunk.
-  4. After a liar is found, everybody recomputes the work of one other in the newest exchange: liars seldom come alone. The same
-     happens in each of a run's first exchanges: nobody is known yet, all work counts, and a lie does most harm.
-  5. In the last exchange each judge is checked by so many others that one of them is honest.
+  1. Members reveal their committed secrets, with the commitments and sums they received, which
+     exposes equivocation. The secrets select a few validators and their targets (`selection`).
+  2. A validator that gets a different result accuses its target and names a submitted chunk.
+  3. Every judge (a member past `probation`) recomputes that work and signs a verdict. A majority of
+     the judges in both the exchange and the run decides, and its signatures are evidence against the
+     accused or the false accuser. A judge acquits only after comparing the whole work: otherwise an
+     accomplice could obtain an acquittal by naming a correct chunk.
+  4. After a conviction, every member checks one other in the newest exchange, since attackers rarely
+     act alone. So too in a run's first exchanges, where all work counts and cheating does most harm.
+  5. In the last exchange, each judge is checked by enough others that one of them is honest.
 
-So nobody is ever found guilty for being slow, absent or badly connected: then there is no verdict. A member
-that prevents a check is only left out for a while (`suspensions`).
+A slow, absent or badly connected member gets no verdict, so it is never convicted. A member that
+prevents a check is only suspended (`suspensions`).
 
-| exchange | what is kept |
+| exchange | kept |
 |---|---|
-| new | until all secrets are here, the next exchange counts, or `REVEAL_S` have passed |
-| drawn | for `KEPT_MAX` further exchanges |
-| accused | until more than half have decided, or `CASE_S` have passed |
+| new | until all secrets have arrived, the next exchange commits, or `REVEAL_S` has passed |
+| validators selected | for `KEPT_MAX` further exchanges |
+| accused | until a majority has decided, or `CASE_S` has passed |
 """
 
 from __future__ import annotations
@@ -61,26 +61,26 @@ from murmura.protocols.verification.suspensions import Suspensions
 
 REVEAL_S: Final = 10.0
 REPEAT_S: Final = 4.0
-"""Between two casts of the same: one may be lost."""
+"""Interval at which casts are repeated, in case one is lost."""
 CASE_S: Final = 180.0
-"""For more than half of the members to recompute what one of them has done."""
+"""Time allowed for a majority of the members to recompute one member's work."""
 KEPT_MAX: Final = 4
 SILENT_ROUNDS: Final = 100
 EARLY_MAX: Final = 128
-"""Members whose secrets are here before the mean is agreed on: one each."""
+"""Maximum number of secrets buffered before the mean is agreed on, one per member."""
 
 Effects: TypeAlias = list[AuditEffect]
 
 
 @dataclass(slots=True)
 class _Case:
-    """What is said of one member's work."""
+    """The accusations and verdicts on one member's work."""
 
     opened_s: float
     accusations: dict[int, Accusation] = field(default_factory=dict)
     verdicts: dict[int, Verdict] = field(default_factory=dict)
     guilty: bool | None = None
-    """What more than half have said."""
+    """The majority's verdict."""
 
     @property
     def decided(self) -> bool:
@@ -89,7 +89,7 @@ class _Case:
 
 @dataclass(slots=True)
 class _Place:
-    """One exchange that counts."""
+    """The audit state of one committed exchange."""
 
     agreed: MeanAgreed
     own: int
@@ -97,16 +97,16 @@ class _Place:
     repeat_at_s: float
     secrets: dict[int, bytes] = field(default_factory=dict)
     order: list[int] | None = None
-    """Of its members, once it is drawn."""
+    """The random order of its members, once it is drawn."""
     cases: dict[int, _Case] = field(default_factory=dict)
     said: list[Cast] = field(default_factory=list)
     """Our accusations and verdicts."""
     checked: set[tuple[int, PeerID | None]] = field(default_factory=set)
-    """Whose work we were asked to recompute, and by which accuser: each may have other inputs."""
+    """(member, accuser) pairs with a requested check. Each accuser may hold different inputs."""
     settled: set[int] = field(default_factory=set)
-    """Whose work needs no further check."""
+    """Members whose work needs no further check."""
     right: set[int] = field(default_factory=set)
-    """Of these, who had done it."""
+    """The settled members whose work was correct."""
     judges: frozenset[int] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -123,10 +123,10 @@ class _Place:
 
 
 class Audit:
-    """All exchanges of one peer.
+    """Audits all exchanges of one peer.
 
     Args:
-      validators: drawn in each exchange.
+      validators: the number selected in each exchange.
     """
 
     def __init__(
@@ -138,16 +138,16 @@ class Audit:
         self._validators = validators
         self._places: dict[bytes, _Place] = {}
         self._silent: dict[PeerID, int] = {}
-        """Rounds left in which the secrets of who once kept one do not count."""
+        """For each peer that withheld a secret, the rounds left in which its secrets are ignored."""
         self._early: dict[PeerID, Reveal] = {}
-        """The newest of each peer of an exchange that does not count here yet."""
+        """Each peer's newest reveal for an exchange that has not committed here yet."""
         self._waiting: deque[Check] = deque()
         self._checking: Check | None = None
         self._target: PeerID | None = None
         """The judge that is being checked; its exchange may be forgotten before the check ends."""
         self.suspended = Suspensions()
         self.checks = 0
-        """Of others' work, that were made."""
+        """The number of checks of other members' work."""
 
     @property
     def wake_at_s(self) -> float:
@@ -157,7 +157,6 @@ class Audit:
         return []
 
     def handle(self, event: AuditEvent) -> Effects:
-        """Take one event and say what is to be done, in this order."""
         match event:
             case MeanAgreed():
                 effects = self._agreed(event)
@@ -260,7 +259,7 @@ class Audit:
         ours: SignedStatement,
         theirs: SignedStatement,
     ) -> Effects:
-        """Hold what a peer has signed for us against what it has signed for another member."""
+        """Compare what a peer signed for us with what it signed for another member."""
         if theirs.said == ours.said:
             return []
         if is_signed(theirs, peer, self._run, matter, self._verify):
@@ -268,7 +267,7 @@ class Audit:
         return [Blame(sender, "forwarded an unsigned statement")]
 
     def _draw(self, place: _Place) -> None:
-        """Nobody else's secret is waited for."""
+        """Select the validators without waiting for further secrets."""
         if place.order is not None:
             return
         members, judges = place.agreed.members, place.judges
@@ -348,7 +347,7 @@ class Audit:
         return self._say(now_s, place, accusation)
 
     def _judge(self, now_s: float, place: _Place, member: int, *, guilty: bool) -> Effects:
-        """Say what we have found, and see whether that decides it."""
+        """Cast our verdict, and decide the case if that completes a majority."""
         said = place.reveal.words[member].said
         word = sign(self._signer, self._run, verdict_matter(said), GUILTY if guilty else INNOCENT)
         verdict = Verdict(place.name, member, said, guilty, word.signature)
@@ -407,7 +406,7 @@ class Audit:
         return self._decide(place, accused)
 
     def _decide(self, place: _Place, accused: int) -> Effects:
-        """More than half agree: that is evidence."""
+        """Produce evidence once a majority agrees."""
         case, agreed = place.cases[accused], place.agreed
         everybody = max(len(place.judges), agreed.judges)
         for guilty in (True, False):
@@ -421,7 +420,7 @@ class Audit:
         return []
 
     def _evidence(self, place: _Place, accused: int) -> Effects:
-        """Return what proves the decision, with all signatures that are here."""
+        """Return the proof of the decision, with all signatures received so far."""
         case, agreed = place.cases[accused], place.agreed
         votes = tuple(
             Vote(member, verdict.signature)
@@ -438,7 +437,7 @@ class Audit:
         return [Found(Judgement(accused, committed, agreed.members, votes, c)) for c in charges]
 
     def _check_everybody(self) -> Effects:
-        """A liar was found: each member recomputes somebody's work in the newest exchange that is drawn."""
+        """After a conviction, check one member in the newest exchange whose order is drawn."""
         for place, order in self._drawn()[-1:]:
             self._check_next(place, order)
         return []
@@ -469,7 +468,7 @@ class Audit:
         return []
 
     def _forget(self, now_s: float) -> Effects:
-        """Keep the newest exchanges, and those in which somebody is accused."""
+        """Drop all exchanges except the newest and those with an open accusation."""
         old = [
             name
             for name, place in list(self._places.items())[:-KEPT_MAX]

@@ -1,4 +1,4 @@
-"""What happens to the audit of a verified run, and what it wants done. Vectors stay with the shell."""
+"""Events and effects of the audit core. Vectors stay with the shell."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from murmura.protocols.verification.evidence import Evidence
 from murmura.protocols.verification.messages import Committed, Summed
 
 Outcome: TypeAlias = Literal["right", "wrong", "unclear", "withheld", "unknown"]
-"""Of a check. Only the first two lead to a verdict.
+"""The result of a check. Only the first two lead to a verdict.
 
-- unclear: the difference may be rounding, or an input is missing that nobody has to keep any more.
-- withheld: the member did not provide an input that it must still have, and nobody else did.
+- unclear: the difference may be rounding, or an input is missing that no peer must still keep.
+- withheld: neither the member nor any other peer provided an input that the member must still have.
 - unknown: nothing was recomputed, for lack of the initial state or the accused chunk.
 """
 
@@ -30,37 +30,37 @@ class RoundEntered:
 
 @dataclass(frozen=True, slots=True)
 class MeanAgreed:
-    """An exchange that we were in counts: nobody can change its mean any more."""
+    """An exchange that we were in has committed, so its mean is final."""
 
     now_s: float
     members: tuple[PeerID, ...]
     """In PeerID order; at least three."""
     committed: tuple[Committed, ...]
-    """Of each, as it was given to us."""
+    """Each member's commitment, as we received it."""
     secret: bytes
-    """What we have committed to ourselves."""
+    """The secret that we committed to."""
     judges: int = 0
-    """Peers of the whole run whose work is used, as far as we know: a verdict of fewer than half of them would convince nobody."""
+    """Known peers of the whole run that are past probation. A verdict needs a majority of them."""
     newcomers: frozenset[int] = frozenset()
-    """Members whose work is not used yet. Identities cost nothing: they check and judge nobody."""
+    """Members on probation. Identities are free, so these members neither check nor judge."""
     sums: tuple[Summed, ...] = ()
-    """As they were given to us."""
+    """The signed partial sums, as we received them."""
     young: bool = False
-    """Nobody in the run is known for its work yet: everybody checks somebody."""
+    """No peer in the run has completed probation yet, so every member checks another."""
     last: bool = False
     """The run ends with it, so no later draw would catch a cheater."""
 
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """Answers Check."""
+    """The response to Check."""
 
     now_s: float
     place: bytes
     member: int
     outcome: Outcome
     chunk: int = 0
-    """That is wrong."""
+    """The index of the incorrect chunk."""
 
 
 AuditEvent: TypeAlias = Tick | Received | RoundEntered | MeanAgreed | Checked
@@ -77,21 +77,21 @@ class Check:
     chunk: int | None = None
     """Compare this one alone; None: all."""
     witness: PeerID | None = None
-    """Who has that chunk as it was handed in."""
+    """A peer that holds that chunk as it was submitted."""
     whole: bool = False
     """Unless that chunk is wrong or missing, compare all others too."""
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Somebody has lied, and here is the proof."""
+    """A peer has been proven Byzantine."""
 
     evidence: Evidence
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetPlace:
-    """Nobody will ask about this exchange any more."""
+    """This exchange will not be queried again."""
 
     place: bytes
 

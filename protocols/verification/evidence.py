@@ -1,12 +1,12 @@
-"""Proofs that a peer has lied. Anybody in the run can check one, at any time, with nothing but its bytes.
+"""Self-contained proofs that a peer is Byzantine. Any peer in the run can verify one at any time.
 
-| proof | who has lied | because |
+| proof | culprit | reason |
 |---|---|---|
-| Contradiction | the signer | it has signed two different words on one matter |
-| Judgement, guilty | whose work it was | peers that were in the exchange have recomputed it, and found another outcome |
-| Judgement, not guilty | the accuser | they have found what it had handed in |
+| Contradiction | the signer | it signed two different statements on one subject |
+| Judgement, guilty | the accused | members of the exchange recomputed its work and got another result |
+| Judgement, not guilty | the accuser | they reproduced what the accused had submitted |
 
-A judgement binds whoever knows more than half of the run's judges among them (`binds`).
+A peer accepts a judgement if the voters include a majority of the run's judges it knows (`binds`).
 """
 
 from __future__ import annotations
@@ -71,13 +71,13 @@ class Charge:
 class Judgement:
     accused: MemberIndex
     committed: Committed
-    """By the accused: it names the members."""
+    """The commitment of the accused, which identifies the members."""
     members: Annotated[tuple[Peer, ...], Size(3, MEMBERS_MAX)]
-    """Of the exchange, in PeerID order."""
+    """The members of the exchange, in PeerID order."""
     votes: Annotated[tuple[Vote, ...], Size(2, MEMBERS_MAX)]
-    """That agree."""
+    """The concurring votes."""
     charge: Charge | None = None
-    """Set when they say that it is not guilty: then the accuser is."""
+    """Set for an acquittal, which convicts the accuser."""
 
 
 Evidence: TypeAlias = Contradiction | Judgement
@@ -87,25 +87,25 @@ _CODEC: Final = Tagged[Evidence]("evidence", _TAGS)
 
 @dataclass(frozen=True, slots=True)
 class Proven:
-    """What evidence comes to."""
+    """The conclusion of verified evidence."""
 
     liar: PeerID
     reason: str
     proof: bytes
     """Hash of the evidence."""
     voters: frozenset[PeerID] = frozenset()
-    """Members that have judged; nobody where the liar's own signatures are enough."""
+    """The members that voted. Empty if the culprit's own signatures suffice."""
     members: frozenset[PeerID] = frozenset()
-    """Of the exchange that was judged."""
+    """The members of the judged exchange."""
 
     def binds(self, judges: Collection[PeerID], more: Iterable[PeerID] = ()) -> bool:
-        """Tell whether enough peers stand behind it.
+        """Return whether enough peers support this evidence.
 
-        Whoever forms a group chooses its members, and who comes with many identities is most of them: so only more than half of
-        those in the run whose work is used can convince others.
+        The peer that forms a group chooses its members, and a Sybil attacker can hold most seats. So
+        only a majority of the run's peers that are past probation is convincing.
 
         Args:
-          more: who has judged the same peer in other evidence.
+          more: voters against the same peer in other evidence.
         """
         voters = self.voters.union(more).intersection(judges)
         return not self.voters or 2 * len(voters) > len(judges)
@@ -116,7 +116,7 @@ def encode_evidence(evidence: Evidence) -> bytes:
 
 
 def examine_untrusted(raw: bytes, run: RunID, verify: VerifySignature) -> Proven:
-    """Say who has lied, by this evidence. Raises RemoteProtocolError when it proves nothing."""
+    """Return the culprit of this evidence. Raises RemoteProtocolError if it proves nothing."""
     if len(raw) > EVIDENCE_BYTES_MAX:
         raise RemoteProtocolError(f"evidence of {len(raw)} bytes")
     evidence = _CODEC.decode_untrusted(unpack_untrusted(raw))
@@ -164,10 +164,10 @@ def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes)
 
 
 def verdict_matter(committed: bytes) -> bytes:
-    """Return what members sign about who judge this commitment (its `said`)."""
+    """Return the subject that judges sign for a verdict on this commitment (its `said`)."""
     return digest("verdict", committed)
 
 
 def charge_matter(committed: bytes) -> bytes:
-    """Return what a member signs about who accuses the peer of this commitment."""
+    """Return the subject that a member signs to accuse the author of this commitment."""
     return digest("accusation", committed)

@@ -1,15 +1,15 @@
-"""What members of a verified round say to each other. All of it is small.
+"""Messages between the members of a verified round. All are small.
 
-| service `verification` | from, to | says |
+| service `verification` | from, to | content |
 |---|---|---|
-| Committed (call; the answer is one, too) | member <-> member, before any vector is sent | this is the hash of what I will send |
-| ChunkWanted (call; the answer is the chunk) | member -> who was sent it | what did this member send you? |
-| Reveal (cast) | member -> members, once the mean is agreed on | my share of the randomness, and what I have seen signed |
-| Accusation (cast) | member -> members | this one's work is not what it should be: look at this chunk |
-| Verdict (cast) | member -> members | I have recomputed it |
+| Committed (call and reply) | member <-> member, before any vector is sent | hash of what it will send |
+| ChunkWanted (call; the reply is the chunk) | member -> recipient | request for what a member sent it |
+| Reveal (cast) | member -> members, once the mean is agreed on | random share, signed statements seen |
+| Accusation (cast) | member -> members | a member's work is wrong in this chunk |
+| Verdict (cast) | member -> members | the result of recomputing it |
 
-A committed exchange is a **place**: the hash that all its members sign about. Tags are part of the wire form: adding a message
-adds a tag, an old tag never changes its meaning.
+A **place** is the hash that identifies a committed exchange, and the subject that its members sign.
+Tags are part of the wire format: a new message gets a new tag, and a tag never changes its meaning.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from murmura.protocols.verification.statements import Digest, Signature, SignedS
 
 @dataclass(frozen=True, slots=True)
 class Commitment:
-    """What a member hands in to one exchange, by hashes."""
+    """Hashes of what a member submits to one exchange."""
 
     round_id: Digest
     exchange: Attempt
     group: Digest
-    """`group_digest` of those who exchange: who signs this has agreed to be judged by them."""
+    """`group_digest` of the members. By signing it, a member agrees to be judged by them."""
     steps: Natural
     """Local steps that are in its vector."""
     chunks: Digest
-    """Over the hashes of all its chunks."""
+    """Hash of all its chunk hashes."""
     secret: Digest
     """Hash of its share of the randomness, which it reveals when the mean is agreed on."""
 
     @property
     def place(self) -> bytes:
-        """What it is signed about: a member commits once to an exchange."""
+        """The subject of the signature. A member commits only once per exchange."""
         return place_of(self.round_id, self.exchange)
 
     @property
@@ -58,12 +58,12 @@ def place_of(round_id: bytes, exchange: int) -> bytes:
 
 
 def sum_matter(place: bytes) -> bytes:
-    """Return what a member signs about who has summed its part: by the hash that `Result` has of it, too."""
+    """Return the subject under which a member signs its summed part, with the hash in `Result`."""
     return digest("sum", place)
 
 
 def group_digest(members: Sequence[PeerID]) -> bytes:
-    """Name a list of members, in PeerID order."""
+    """Hash a list of members, given in PeerID order."""
     return digest("group", *map(bytes, members))
 
 
@@ -81,14 +81,14 @@ class Committed:
 class ChunkWanted:
     place: Digest
     member: MemberIndex
-    """Who has sent it."""
+    """The member that sent the chunk."""
     chunk: ChunkIndex
-    """Of its whole vector."""
+    """Index into that member's whole vector."""
 
 
 @dataclass(frozen=True, slots=True)
 class Summed:
-    """What a member has signed of its part of the mean."""
+    """A member's signed statement on its part of the mean."""
 
     member: MemberIndex
     word: SignedStatement
@@ -99,21 +99,21 @@ class Reveal:
     place: Digest
     secret: Digest
     words: Annotated[tuple[SignedStatement, ...], Size(1, MEMBERS_MAX)]
-    """The commitments of all members, as the sender knows them: who has signed two is found out."""
+    """All members' commitments as the sender received them, which exposes equivocation."""
     sums: Annotated[tuple[Summed, ...], Size(0, MEMBERS_MAX)] = ()
-    """The same of their parts of the mean, by all of whom the sender has one."""
+    """Likewise for their parts of the mean, as far as the sender has them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Accusation:
-    """Of what a member has handed in, or of what it has summed for all."""
+    """Disputes the vector that a member submitted, or the part that it summed for the group."""
 
     place: Digest
     accused: MemberIndex
     said: Digest
-    """What the accused has committed to, as the sender knows it."""
+    """The commitment of the accused, as the sender received it."""
     chunk: ChunkIndex
-    """Of the whole vector, as it was handed in; with the number of all chunks added, its sum."""
+    """Index into the submitted vector. Offset by the total chunk count, it refers to the sum."""
     signature: Signature
 
 

@@ -1,7 +1,7 @@
-"""Who recomputes whose work: drawn from what all members reveal once the mean is agreed on, so that nobody knows it before.
+"""Validator selection, seeded by secrets revealed after the mean is agreed on, so it is unpredictable.
 
-Whoever keeps its secret to change the draw is checked for certain, and has no say in the draws of the next rounds. Newcomers have
-none either: whoever comes with many identities would have the draw to itself.
+A member that withholds its secret to bias the selection is always checked, and its secrets are
+ignored in the next rounds. So are those of joiners, or a Sybil attacker would control the selection.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from murmura.protocols.verification.statements import digest
 
 
 def draw_order(secrets: Iterable[bytes], members: Sequence[PeerID]) -> list[int]:
-    """Return the members' places in the order that their secrets make."""
+    """Return the member indices in the random order that the secrets determine."""
     randomness = digest("draw", *sorted(secrets))
     return sorted(range(len(members)), key=lambda index: digest(randomness, bytes(members[index])))
 
@@ -25,10 +25,10 @@ def draw_pairs(
     validators: int,
     newcomers: Collection[int] = (),
 ) -> dict[int, int]:
-    """Return validator -> whose work it recomputes. Nobody checks itself, nobody who is silent or new checks anybody.
+    """Return validator -> target. No member checks itself; silent members and joiners check no one.
 
     Args:
-      validators: for those who are neither; each silent member has one more, and one of the newcomers.
+      validators: for regular members. One is added per silent member, and one for one of the joiners.
     """
     speaking = [index for index in order if index not in silent and index not in newcomers]
     certain = [*[index for index in order if index in newcomers][:1], *sorted(silent)]
@@ -41,5 +41,5 @@ def draw_pairs(
 
 
 def next_in(order: Sequence[int], index: int) -> int:
-    """Return whose work a member recomputes when everybody recomputes somebody's."""
+    """Return a member's target when every member checks another."""
     return order[(order.index(index) + 1) % len(order)]

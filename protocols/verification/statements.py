@@ -1,6 +1,6 @@
-"""Signed words: what a peer says on one matter, by hashes. It has one word on each, so two that differ prove that it lies.
+"""Signed statements. A peer signs one hash per subject (`matter`), so two prove equivocation.
 
-A signature covers the run, the matter and what is said of it; whoever has the three and the signature needs nothing else.
+A signature covers the run, the subject and the content hash, and nothing else is needed to verify it.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ _CONTEXT: Final = "murmura/verification/1"
 
 @dataclass(frozen=True, slots=True)
 class SignedStatement:
-    """What one peer has signed on a matter that both sides know."""
+    """One peer's signed statement on a subject that both sides know."""
 
     said: Digest
-    """Hash of it."""
+    """Hash of the content."""
     signature: Signature
 
 
 def digest(*about: bytes | int | str) -> bytes:
-    """Hash some values, so that no other values have the same hash."""
+    """Hash a sequence of values with an unambiguous encoding."""
     return hashlib.blake2b(bytes(msgpack.packb(about)), digest_size=32).digest()
 
 
@@ -41,7 +41,7 @@ def sign(signer: Signer, run: RunID, matter: bytes, said: bytes) -> SignedStatem
 def is_signed(
     word: SignedStatement, peer: PeerID, run: RunID, matter: bytes, verify: VerifySignature
 ) -> bool:
-    """Tell whether a peer has said this on that matter."""
+    """Return whether the peer signed this statement on that subject."""
     return verify(peer, _signed_bytes(run, matter, word.said), word.signature)
 
 

@@ -15,7 +15,7 @@ FIRST_ROUNDS: Final = 8
 GROWTH: Final = 4
 ROUNDS_MAX: Final = 2048
 FORGIVEN_ROUNDS: Final = 512
-"""After the end of a suspension; the next one then counts as the first."""
+"""This long after a suspension ends, the next one counts as the first again."""
 RECHECKS: Final = 4
 """Exchanges in which a member that returns is checked, whatever the draw."""
 KNOWN_MAX: Final = 256
@@ -29,7 +29,7 @@ class _Suspension:
 
 
 class Suspensions:
-    """One peer's. Failed rounds count too, so a suspension that prevents rounds still ends."""
+    """One peer's suspensions. Failed rounds count too, so one that prevents rounds still ends."""
 
     def __init__(self) -> None:
         self._round = 0
