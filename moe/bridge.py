@@ -24,7 +24,7 @@ class Bridge:
         self._closed = False
 
     def call(self, fn: Callable[..., Awaitable[Result]], *args: Any) -> Result:
-        """Await `fn(*args)` in the event loop and return its result. Raises BridgeClosedError, and what it raises."""
+        """Await `fn(*args)` in the event loop and return its result. Raises its errors or BridgeClosedError."""
         try:
             result: Result = trio.from_thread.run(self._run, fn, *args, trio_token=self._token)
             return result
@@ -32,7 +32,7 @@ class Bridge:
             raise BridgeClosedError("the event loop has ended") from error
 
     def close(self) -> None:
-        """Let nobody in any more, and send back those who wait. Called in the event loop."""
+        """Reject new calls and cancel the waiting ones. Call it in the event loop."""
         self._closed = True
         for scope in self._scopes:
             scope.cancel()

@@ -42,11 +42,11 @@ from murmura.swarm.state.snapshot import Restore, Snapshot
 log = logging.getLogger(__name__)
 
 HOSTS: Final = "hosts.msgpack"
-"""Beside the checkpoints, so that it is put aside with them."""
+"""Stored with the checkpoints, so that it is set aside with them."""
 _LOOK_S: Final = 1.0
-"""Between two looks whether anything is to be written."""
+"""Interval between checks for pending writes."""
 _FORGET_S: Final = 300.0
-"""What is not held any more stays on disk so long: who has taken it over may not have written it yet."""
+"""How long a released expert stays on disk, since its new host may not have saved it yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class _SeenHosts:
 
     uid: UIDText
     hosts: Annotated[tuple[Seen, ...], Size(1, HOSTS_MAX)]
-    """The latest last."""
+    """Ordered oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +80,12 @@ class _HostsFile:
 
 
 def part_name(uid: ExpertUID) -> str:
-    """Name an expert's state as it is now, as the service `state` and checkpoints know it."""
+    """Return the name of an expert's live state in the `state` service and in checkpoints."""
     return f"{EXPERT_PREFIX}{uid}"
 
 
 def snapshot_name(uid: ExpertUID, generation: int) -> str:
-    """Name an expert's snapshots: two of its copies may count the same version, and never have the same generation."""
+    """Return the name of an expert's snapshots. Two copies may share a version, but not a generation."""
     return f"{part_name(uid)}@{generation}"
 
 
@@ -103,7 +103,7 @@ def part_of(expert: Expert) -> Part:
 
 
 def part_kept(uid: ExpertUID, held: Held, expected: Mapping[str, TensorSpec]) -> Part:
-    """Return a snapshot that is kept for another host as a part; its tensors are made on the codec thread."""
+    """Return a backup snapshot as a part. Its tensors are built on the codec thread."""
 
     def facts(version: int) -> PartFacts:
         note = bytes(msgpack.packb(encode(held.offer)))
@@ -127,14 +127,14 @@ def tensors_of(snapshot: Snapshot, expected: Mapping[str, TensorSpec]) -> Mappin
 def sign(
     signer: Signer, run: RunID, uid: ExpertUID, generation: int, snapshot: Snapshot
 ) -> SnapshotOffer:
-    """Sign for a state of an expert that we host."""
+    """Sign a snapshot of an expert that we host."""
     version, root = snapshot.manifest.version, snapshot.manifest.root
     unsigned = SnapshotOffer(str(uid), generation, version, root, signer.peer_id, bytes(64))
     return replace(unsigned, signature=signer.sign(signed_bytes(run, unsigned)))
 
 
 Writable: TypeAlias = Mapping[ExpertUID, tuple[Part, ComputeThread]]
-"""What is to be on disk, and the thread that copies it."""
+"""The parts to persist, each with the thread that copies it."""
 
 
 class ExpertDisk:
@@ -150,14 +150,14 @@ class ExpertDisk:
         self._known = known
         self._path = context.folder / FOLDER / HOSTS
         self._written = -1
-        """Up to which sighting the file of hosts is."""
+        """The last host sighting written to the hosts file."""
         self._held_s: dict[ExpertUID, float] = {}
-        """What is on disk: when it was last held."""
+        """When each expert on disk was last held."""
 
     # --- reading ---
 
     async def restore(self, expected: Mapping[str, TensorSpec]) -> Restored:
-        """Return what is here and can be used. What cannot be is told, and the checkpoint before it used."""
+        """Return the usable saved state. Report unusable checkpoints and fall back to earlier ones."""
         if not self._checkpoints.enabled:
             return Restored({}, {})
         seen = await trio.to_thread.run_sync(self._read_hosts)
@@ -186,7 +186,7 @@ class ExpertDisk:
         return uid if uid in self._known else None
 
     def _held(self, uid: ExpertUID, checkpoint: Checkpoint, tensors: Mapping[str, Tensor]) -> Held:
-        """Make the snapshot anew; what is without a host's signature was our own. On the codec thread. Raises FileRefusedError."""
+        """Rebuild a snapshot on the codec thread. An unsigned one was our own. Raises FileRefusedError."""
         manifest = checkpoint.manifest
         snapshot = Snapshot.of(
             tensors, part=snapshot_name(uid, manifest.epoch), version=manifest.version
@@ -207,7 +207,7 @@ class ExpertDisk:
         return Held(offer, snapshot)
 
     def _read_hosts(self) -> Mapping[ExpertUID, Sequence[Seen]]:
-        """In a thread."""
+        """Runs in a thread."""
         try:
             body = read_sealed(self._path, self._run)
             lines = decode(_HostsFile, body).experts if body is not None else ()
@@ -233,7 +233,7 @@ class ExpertDisk:
             await self._forget(here.keys())
 
     async def write_hosts(self, core: Placement) -> None:
-        """Write down whom this node has seen as hosts, if that has changed. Never raises."""
+        """Persist the known hosts if they have changed. Never raises."""
         if not self._checkpoints.enabled or core.sightings == self._written:
             return
         self._written = core.sightings
@@ -246,7 +246,7 @@ class ExpertDisk:
             log.error("cannot write the list of known hosts: %s", error.strerror)
 
     def _write(self, hosts: _HostsFile) -> None:
-        """In a thread. Raises OSError."""
+        """Runs in a thread. Raises OSError."""
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_sealed(self._path, self._run, encode(hosts))
 

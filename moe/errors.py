@@ -24,7 +24,7 @@ class TooFewExpertsError(Exception):
         self.tried = tuple(tried)
 
     def __reduce__(self) -> tuple[Callable[..., TooFewExpertsError], tuple[object, ...]]:
-        """Let it be pickled and copied: `Exception` would call the constructor with the message alone."""
+        """Support pickle and copy. `Exception` would pass only the message to the constructor."""
         return _too_few, (self.layer, self.rows, self.k_min, self.tried)
 
 

@@ -34,7 +34,7 @@ from murmura.swarm.state.part import PartFacts
 from murmura.swarm.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 8
-"""For one expert, with a look at the directory in between."""
+"""Attempts per expert, with a DHT lookup between them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +49,10 @@ class Export:
     models: Models
 
     async def write(self, path: Path, *, checkpoint: bool) -> dict[str, Any]:
-        """Write the mean of the trunks that can be had, and every expert, as one file; return facts about it.
+        """Write the mean of the reachable trunks and every expert to one file, and return a summary.
 
         Args:
-          checkpoint: write a whole checkpoint to this node's disk as well, for `[start]`.
+          checkpoint: Also write a full checkpoint to this node's disk, for `[start]`.
         Raises:
           ExportRefusedError, OSError
         """
@@ -89,7 +89,7 @@ class Export:
         return trunks
 
     async def _expert(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
-        """Return an expert's steps and state, from here or from its host."""
+        """Return an expert's step count and state, from this node or its host."""
         own, resources = self.peer.server.experts.get(uid), self.resources
         if own is not None and not own.frozen and not own.replica:
             return await resources.compute.run_own(part_of(own).snapshot)
@@ -132,7 +132,7 @@ class _Whole:
         self._files[part] = (await trio.to_thread.run_sync(write)).manifest.sha256
 
     async def finish(self) -> StartSpec:
-        """Write the trunk, and return what names all of it."""
+        """Write the trunk, and return the spec that identifies the full checkpoint."""
         if not self.step:
             raise ExportRefusedError("there is no trained model to checkpoint yet")
         await self.add(TRUNK, self._trunk)

@@ -19,13 +19,13 @@ from murmura.swarm.models.footprint import (
 _VOCABULARY: Final = 256
 _DEVICE_VECTORS: Final = 2
 _TRUNK_VECTORS: Final = 5
-"""Parameters, gradient, what was pushed last, the newest snapshot, a received one; the optimizer's moments come on top."""
+"""Parameters, gradient, last push, newest snapshot and a received one. Excludes optimizer moments."""
 _EXPERT_VECTORS: Final = 4
-"""Parameters, gradient, scratch, and the newest snapshot's share; the optimizer's moments come on top."""
+"""Parameters, gradient, scratch and its share of the newest snapshot. Excludes optimizer moments."""
 
 
 def forecast(run: RunSpec) -> tuple[Forecast, ...]:
-    """Return what the trunk takes, and what one expert; () for a run whose experts live in scripts."""
+    """Estimate the memory of the trunk and of one expert; () if scripts define the experts."""
     model, spec = run.model, run.settings(MoeSpec)
     if not isinstance(model, ByteTransformerSpec):
         return ()
@@ -61,7 +61,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
 
 
 def trunk_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
-    """Count all but the experts: attention, gates, embedding and head."""
+    """Count the parameters outside the experts: attention, gates, embedding and head."""
     width, places = model.width, sum(spec.grid)
     gate = width * places
     if spec.router == "x-moe":
@@ -73,5 +73,5 @@ def trunk_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
 
 
 def expert_parameters(model: ByteTransformerSpec, spec: MoeSpec) -> int:
-    """Count one expert's: two matrices."""
+    """Count the parameters of one expert's two matrices."""
     return 2 * model.width * spec.hidden

@@ -81,9 +81,9 @@ class ProductKeyGate(Gate):
 
 
 class CosineGate(ProductKeyGate):
-    """A coordinate's score is a cosine in a small space over a learned temperature.
+    """A coordinate's score is a low-dimensional cosine similarity divided by a learned temperature.
 
-    A dot product pulls inputs towards the experts' keys; directions alone do not.
+    Unlike a dot product, a cosine does not pull the inputs towards the experts' keys.
     """
 
     def __init__(
@@ -170,10 +170,10 @@ def expert_scores(scores: Sequence[Tensor], places: Tensor) -> Tensor:
 
 
 def balance_loss(scores: Tensor, chosen: Tensor) -> Tensor:
-    """Return a loss, (), that is 1 when all experts are used evenly, and up to N when one gets everything.
+    """Return the scalar load-balancing loss: 1 for uniform use, up to N if one expert gets all rows.
 
-    N * sum over experts of (share of choices) * (mean probability), as in the Switch Transformer (arXiv:2101.03961). Only the
-    probabilities have a gradient.
+    N * sum over experts of (fraction of choices) * (mean probability), as in the Switch Transformer
+    (arXiv:2101.03961). Only the probabilities have a gradient.
 
     Args:
       scores: (R, N).

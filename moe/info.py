@@ -14,13 +14,13 @@ from murmura.swarm.units import Unit
 
 MODE: Final = "moe"
 EXPERT_PREFIX: Final = "expert/"
-"""Of the names of experts, as parts."""
+"""Prefix of the experts' part names."""
 TRUNK: Final = "trunk"
-"""What every trainer has of its own, as a part of its state: all but the experts."""
+"""Part name of a trainer's own state: everything except the experts."""
 
 
 def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
-    """Name the parts of a whole checkpoint: a trunk, and every expert."""
+    """Return the parts of a full checkpoint: one trunk and every expert."""
     if not isinstance(run.model, ByteTransformerSpec):
         return ()
     uids = run.settings(MoeSpec).uids(run.model.layers)
@@ -28,13 +28,13 @@ def checkpoint_parts(run: RunSpec) -> tuple[str, ...]:
 
 
 def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
-    """Refuse what means nothing where experts are spread over nodes."""
+    """Reject options that do not apply to the moe mode."""
     if node_options.stage is not None:
         raise ValueError(f"the run {run.name} has no stages: its nodes host experts")
 
 
 def check_data(run: RunSpec, path: str) -> str:
-    """Read the run's text as a node that trains would."""
+    """Read the run's text as a trainer would."""
     from murmura.swarm.data.corpus.opening import open_text  # loads numpy
 
     assert isinstance(run.data, TextSpec)
@@ -44,7 +44,7 @@ def check_data(run: RunSpec, path: str) -> str:
 
 
 def waits_for(section: Mapping[str, Any]) -> str:
-    """Say what a draining node waits for."""
+    """Describe what a draining node waits for."""
     hosted = section.get("experts_hosted")
     return f"{hosted} experts are still to be handed over" if hosted else ""
 

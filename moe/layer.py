@@ -26,9 +26,9 @@ from murmura.protocols.moe.settings import COMPETE_CHALLENGERS, COMPETE_SHARE, R
 from murmura.protocols.moe.uid import ExpertUID, Grid
 
 ROUNDS_MAX: Final = 4
-"""Choices of other experts for rows that have too few answers."""
+"""Maximum rounds of choosing other experts for rows with too few responses."""
 BEAM_MIN: Final = 16
-"""Rows of one batch like different experts; the search finds so many for all of them, from which each row chooses."""
+"""Minimum beam size. Rows prefer different experts, and all choose from one beam per batch."""
 
 
 @dataclass(slots=True)
@@ -37,7 +37,7 @@ class _Call:
 
     answered: Answered
     column: int
-    """Of the scores."""
+    """The expert's column in the scores."""
     groups: Tensor
     """(g,) int64"""
     rows: Tensor
@@ -56,7 +56,7 @@ class _Call:
 @dataclass(slots=True)
 class LayerStats:
     experts_missing: int = 0
-    """Experts asked for a forward pass that did not answer rightly."""
+    """Forward calls that got no valid response."""
     gradients_missing: int = 0
     rerouted_groups: int = 0
     loads: dict[ExpertUID, int] = field(default_factory=dict)
@@ -107,7 +107,7 @@ class RemoteMixtureOfExperts(nn.Module):
         self._network = network
         self.stats = LayerStats()
         self.balance: Tensor = torch.zeros(())
-        """Of the last forward pass: add it, weighted, to the loss. See `moe.gate.balance_loss`."""
+        """Load-balancing loss of the last forward; add it, weighted, to the loss. See `gate.balance_loss`."""
         self.competition_loss: Tensor = torch.zeros(())
         """Likewise; 0 unless experts competed. See `moe.competition`."""
 
@@ -138,7 +138,7 @@ class RemoteMixtureOfExperts(nn.Module):
         return _combine(sent, calls, y, weights).to(x).view(x.shape)
 
     def _scores(self, coordinates: Sequence[Tensor]) -> tuple[Tensor, Sequence[ExpertUID]]:
-        """Return the scores of the experts that are looked at, with noise in training, and set `balance`."""
+        """Return the candidate experts' scores, with noise in training, and set `balance`."""
         groups, device = len(coordinates[0]), coordinates[0].device
         best = [of.detach().amax(dim=0).tolist() for of in coordinates]
         uids = self._network.find(self.grid, best, beam=max(BEAM_MIN, 4 * self.k))
@@ -160,7 +160,7 @@ class RemoteMixtureOfExperts(nn.Module):
     def _ask(
         self, rows: Tensor, size: int, scores: Tensor, uids: Sequence[ExpertUID], candidates: Tensor
     ) -> tuple[list[_Call], Tensor]:
-        """Ask experts until every group has its answers. Return the calls, and who answered whom: (G, N) bool."""
+        """Call experts until every group has its responses. Return the calls and a (G, N) response mask."""
         answered = torch.zeros(scores.shape, dtype=torch.bool, device=scores.device)
         tried = answered.clone()
         calls: list[_Call] = []
@@ -198,7 +198,7 @@ class RemoteMixtureOfExperts(nn.Module):
         uids: Sequence[ExpertUID],
         chosen: Sequence[tuple[int, Tensor]],
     ) -> list[_Call]:
-        """Ask these experts at once, and leave out answers that cannot be used."""
+        """Call these experts in parallel, and drop unusable responses."""
         width = rows.shape[1]
         offsets = torch.arange(size, device=rows.device)
         indices = [(groups[:, None] * size + offsets).flatten() for _, groups in chosen]

@@ -19,14 +19,14 @@ from murmura.swarm.state.part import Part
 log = logging.getLogger(__name__)
 
 _TOGETHER_S: Final = 300.0
-"""Losses within this time share a directory, because the keeper retains only a few directories."""
+"""Losses within this time share a directory, because the checkpoint store retains only a few."""
 
 
 class Losses:
     def __init__(self, checkpoints: CheckpointStore) -> None:
         self._checkpoints = checkpoints
         self._generations: dict[ExpertUID, int] = {}
-        """Of the last state that was kept."""
+        """The generation of each expert's last saved state."""
         self._steps: dict[ExpertUID, int] = {}
         self._unsaved: set[ExpertUID] = set()
         self._first: Abandoned | None = None

@@ -16,16 +16,16 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.measuring import Measured, rate
 
 ROWS: Final = 256
-"""Of one call: a few samples' worth, as gates send them."""
+"""Rows per call: a few samples' worth, as gates typically send."""
 
 
 def measure(run: RunSpec, path: str, seconds: float, device: str = "cpu") -> Iterator[Measured]:
-    """Yield the rows a second of one expert, forward and backward. Needs no data."""
+    """Yield one expert's forward and backward throughput in rows per second. Needs no data."""
     yield Measured("one expert", rows_per_s(run, seconds, find_device(device)), "rows/s")
 
 
 def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
-    """Return the rows a second of one expert, forward and backward, measured for so long on this thread."""
+    """Measure one expert's forward and backward rows per second, for `seconds` on this thread."""
     model, spec = run.model, run.settings(MoeSpec)
     assert isinstance(model, ByteTransformerSpec)
     uid = next(iter(spec.uids(model.layers)))
@@ -43,7 +43,7 @@ def rows_per_s(run: RunSpec, seconds: float, device: str = "cpu") -> float:
 
 
 def experts_in_a_second(run: RunSpec, rows_per_s: float) -> int:
-    """Return how many experts this machine can have step once in a second, each on its share of one trainer's batch; at least 1."""
+    """Return how many experts (at least 1) can step once a second, each on its share of one batch."""
     spec = run.settings(MoeSpec)
     assert isinstance(run.model, ByteTransformerSpec)
     rows = run.training.batch * run.model.context * spec.k / math.prod(spec.grid)

@@ -69,23 +69,23 @@ class ExpertNetwork(Protocol):
     def find(
         self, grid: Grid, scores: Sequence[Sequence[float]], *, beam: int
     ) -> Sequence[ExpertUID]:
-        """Return experts alive and not left alone just now, the best first."""
+        """Return live experts that are not backed off, best first."""
         ...
 
     def forward(
         self, requests: Sequence[tuple[ExpertUID, Tensor]], *, out_row: tuple[int, ...]
     ) -> Sequence[Answered | None]:
-        """Ask all of them at once; one answer, or None, for each."""
+        """Call all experts in parallel, and return a response or None for each."""
         ...
 
     def backward(
         self, requests: Sequence[tuple[Answered, Tensor, Tensor]]
     ) -> Sequence[Tensor | None]:
-        """Send (answered, x, grad_y) back; the gradient for x, or None, of each."""
+        """Send each (answered, x, grad_y) to its expert, and return the gradient of x or None for each."""
         ...
 
     def wrong(self, answered: Answered, reason: str) -> None:
-        """What it answered cannot be used."""
+        """Report an unusable response."""
         ...
 
 
@@ -118,12 +118,12 @@ class RemoteExperts:
         self._failed = failed
         self._rng = random.Random(bytes(me))
         self.on_answer: Callable[[Answered, Tensor], None] = lambda answered, x: None
-        """Told what another node's expert has made of which rows."""
+        """Called with a remote expert's response and its input rows."""
         self.on_absent: Callable[[ExpertUID, PeerID], None] = lambda uid, peer: None
-        """Told when another node's expert has given nothing that could be used, whatever it says: it may say so for ever."""
+        """Called when a remote expert gives no usable output, for any stated reason: it could refuse forever."""
         self.asked = 0
         self.absent = 0
-        """Calls of both kinds that came to nothing."""
+        """Number of failed forward and backward calls."""
         self.hedged = 0
 
     # --- for other threads ---
@@ -194,7 +194,7 @@ class RemoteExperts:
         x: Tensor,
         out_row: tuple[int, ...],
     ) -> Answered | None:
-        """Ask the first host, and the second as well when the first is late or fails; the first answer counts."""
+        """Call the first host, and also the second if the first is late or fails. The first response wins."""
         found: list[Answered] = []
         first_over = trio.Event()
 
@@ -278,7 +278,7 @@ class RemoteExperts:
         tensors: Sequence[Tensor],
         row: tuple[int, ...],
     ) -> tuple[Message, Tensor] | None:
-        """Call one host. None, with its standing lowered where it is to blame, when it does not answer rightly."""
+        """Call one host. Without a valid response, return None and lower its standing if it is at fault."""
         kind = kind_of(call, sum(tensor.nbytes for tensor in tensors))
         began_s = trio.current_time()
         self.asked += 1
@@ -328,7 +328,7 @@ class RemoteExperts:
 
 
 async def _all(asks: Sequence[Callable[[], Any]]) -> list[Any]:
-    """Await all of them at once, and return their results in order."""
+    """Await all calls concurrently, and return their results in order."""
     results: list[Any] = [None] * len(asks)
 
     async def one(index: int) -> None:

@@ -30,7 +30,7 @@ from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.hosting.optimizers import MakeOptimizer
 
 _SMALL_GRID: Final = 4096
-"""Prefixes of a grid that are all kept fresh; of a larger one only those that searches ask for."""
+"""Grids with up to this many prefixes are refreshed in full, larger ones only where searched."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,19 +38,19 @@ class PeerSettings:
     """Settings for hosting and calling experts."""
 
     announced_s: float = 60.0
-    """How long the directory names us after we went silently."""
+    """How long our DHT records outlive a silent departure."""
     refresh_s: float = 2.0
-    """Between two looks at the directory."""
+    """Interval between DHT lookups."""
     floor_s: float = 2.0
-    """No call has less time."""
+    """Minimum timeout of a call."""
     ceiling_s: float = 60.0
-    """No call has more time; one to a host of which nothing is known has this."""
+    """Maximum timeout of a call, also used for unknown hosts."""
     clip_norm: float = 1.0
     staleness_max: int = 64
 
     @classmethod
     def of_run(cls, run: RunSpec, *, clip_norm: float) -> PeerSettings:
-        """Return what a run says of it."""
+        """Return the settings that a run specifies."""
         spec = run.settings(MoeSpec)
         return cls(
             announced_s=spec.announced_s,
@@ -122,7 +122,7 @@ class ExpertPeer:
         )
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Look up and announce until cancelled; then nobody waits for an answer any more."""
+        """Look up and announce until cancelled, then release all waiting callers."""
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.search.run)
@@ -135,7 +135,7 @@ class ExpertPeer:
         return self.server.wire()
 
     def watch(self, grids: Iterable[Grid]) -> None:
-        """Keep what is known of these layers fresh, so that no search waits for the directory."""
+        """Keep these layers' records fresh, so that searches do not wait for the DHT."""
         for grid in grids:
             if len(grid) // grid.sizes[-1] <= _SMALL_GRID:
                 self.view.want(grid.prefixes())
@@ -150,7 +150,7 @@ class ExpertPeer:
         generation: int = 1,
         device: str = "cpu",
     ) -> Expert:
-        """Build an expert on the compute thread, answer for it, and announce it."""
+        """Build an expert on the compute thread, then serve and announce it."""
         build = functools.partial(_build, uid, make, optimizer, row, generation, device)
         expert = await self._compute.run_own(build)
         self.server.put(expert)
@@ -158,7 +158,7 @@ class ExpertPeer:
         return expert
 
     def announce(self) -> None:
-        """State what is hosted here now."""
+        """Announce the currently hosted experts."""
         hosted = {uid: expert.epoch for uid, expert in self.server.experts.items()}
         self.view.own(self._me, hosted)
         self.announcer.announce(hosted)

@@ -112,7 +112,7 @@ _ASK_S: Final = 5.0
 _PROBE_S: Final = 3.0
 _PROBES: Final = 2
 _KEEP_S: Final = 30.0
-"""A keeper has fetched the snapshot by then, a successor has fetched and built the expert."""
+"""Time allowed for a keeper to fetch a snapshot, or a successor to fetch and build the expert."""
 
 
 @dataclass(slots=True)
@@ -121,11 +121,11 @@ class _Offered:
 
     over: trio.Event
     epoch: int = 0
-    """In which we host it then; 0: it is not taken."""
+    """The generation in which we will host it, or 0 if it is declined."""
 
 
 async def _no_state(uid: ExpertUID) -> None:
-    """Experts of a run that begins from nothing."""
+    """The `initial` of a run that starts from scratch."""
 
 
 class ExpertPlacing:
@@ -205,11 +205,11 @@ class ExpertPlacing:
         peer.network.on_answer = self.spot_checker.answered
         peer.network.on_absent = self.spot_checker.absent
         self.expected: dict[str, TensorSpec] = {}
-        """Tensors of an expert's state; known once `run` has begun."""
+        """Tensor specs of an expert's state. Available once `run` has started."""
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled."""
+        """Participate until cancelled."""
         self.expected = await self._compute.run_own(self._template)
         restored = await self._disk.restore(self.expected)
         for uid, held in restored.held.items():
@@ -238,11 +238,11 @@ class ExpertPlacing:
     # --- what the mode tells ---
 
     def nodes_seen(self, capacities: Mapping[PeerID, int]) -> None:
-        """These nodes are in the run, with room for so many experts each."""
+        """Record the run's nodes and how many experts each can host."""
         self._driver.feed(NodesSeen(trio.current_time(), capacities))
 
     def looked(self) -> None:
-        """The directory has been read."""
+        """Handle a completed DHT lookup."""
         view, now_s = self._peer.view, trio.current_time()
         if not view.complete(self._grids):
             return
@@ -259,12 +259,12 @@ class ExpertPlacing:
         self.replicas.rightful_seen(host_records)
 
     def suspect(self, peer: PeerID) -> None:
-        """A call to this host could not reach it."""
+        """Report that a host was unreachable."""
         if peer != self._context.me:
             self._driver.feed(Suspected(trio.current_time(), peer))
 
     def _found_false(self, peer: PeerID) -> None:
-        """Its experts answer what they should not, or nothing: go on without it for a while, and take them over."""
+        """Temporarily exclude a host that returns wrong results or none, and adopt its experts."""
         now_s = trio.current_time()
         self._peer.view.distrust(peer, now_s + DISTRUST_S)
         self._driver.feed(FoundFalse(now_s, peer))
@@ -277,7 +277,7 @@ class ExpertPlacing:
         self._driver.feed(NewerGeneration(trio.current_time(), uid, generation))
 
     def drain(self) -> None:
-        """Hand everything over; `left` is called then."""
+        """Hand off all experts, then call `left`."""
         self.replicas.drain()
         self._driver.feed(DrainWanted(trio.current_time()))
 
@@ -290,7 +290,7 @@ class ExpertPlacing:
 
     @property
     def kept(self) -> Mapping[ExpertUID, SnapshotOffer]:
-        """What we keep for others."""
+        """The snapshots that we back up for other hosts."""
         return self.snapshots.kept
 
     # --- events and effects ---
@@ -357,7 +357,7 @@ class ExpertPlacing:
         return self.core.hosting, self.core.spare(), self.core.free
 
     def announce(self) -> None:
-        """State what we host, and its replicas."""
+        """Announce our experts and their replicas."""
         hosted = self.core.hosting
         named = {uid: peers for uid, peers in self.replicas.named.items() if uid in hosted}
         self._peer.view.own(self._context.me, hosted, named)
@@ -366,7 +366,7 @@ class ExpertPlacing:
     async def _host(
         self, uid: ExpertUID, generation: int, state: Mapping[str, Tensor] | None
     ) -> None:
-        """Build an expert, answer for it, and tell the core."""
+        """Build and serve an expert, and notify the core."""
         expert = await self._compute.run_own(self.build, uid, generation, state)
         await self._note_replaced(uid, generation, expert.hosted.version)
         self._backed_up[uid] = expert.hosted.version
@@ -407,7 +407,7 @@ class ExpertPlacing:
             await trio.sleep(_ASK_S)
 
     async def _create(self, uid: ExpertUID, generation: int) -> None:
-        """Begin an expert: with its initial weights, or with what the run begins from."""
+        """Create an expert from its initial weights or from the run's starting checkpoint."""
         try:
             state = await self._initial(uid)
         except StartMisfitError as error:
@@ -431,7 +431,7 @@ class ExpertPlacing:
         return expert
 
     def _template(self) -> dict[str, TensorSpec]:
-        """Describe an expert's state; all of a run have the same shapes."""
+        """Return the specs of an expert's state, which are the same for all experts of a run."""
         expert = self.build(self._uids[0], 1, None)
         return expected_specs(expert.hosted.state())
 
@@ -450,7 +450,7 @@ class ExpertPlacing:
     async def _state_of(
         self, uid: ExpertUID, offer: SnapshotOffer, donors: Sequence[PeerID]
     ) -> Mapping[str, Tensor]:
-        """Return the state that a host signed for: our own copy, or one fetched. Raises FetchError, RemoteProtocolError."""
+        """Return a host-signed state, from our copy or by fetching. Raises FetchError, RemoteProtocolError."""
         kept = await self.snapshots.tensors(uid, offer.root, self.expected)
         if kept is not None:
             return kept
@@ -501,7 +501,7 @@ class ExpertPlacing:
         self._driver.feed(SnapshotKept(trio.current_time(), uid, count, tuple(leaving)))
 
     async def _find_snapshots(self, uid: ExpertUID, nodes: Sequence[PeerID]) -> None:
-        """Ask everybody at once what they keep; what is not signed by its host does not count."""
+        """Ask all nodes in parallel for their snapshots, ignoring those not signed by the host."""
         offers: list[tuple[PeerID, SnapshotOffer]] = []
         silent: list[PeerID] = []
         seen: list[tuple[PeerID, Seen]] = []
@@ -564,7 +564,7 @@ class ExpertPlacing:
     async def ask(
         self, peer: PeerID, message: Message, *, deadline_s: float
     ) -> Message | ErrorCode | None:
-        """Return the answer, the code of a refusal, or None when there is neither."""
+        """Return the response, the code of a refusal, or None if there is neither."""
         try:
             answer = await self._caller.call(
                 peer, EXPERTS_SERVICE, encode_message(message), deadline_s=deadline_s
@@ -582,7 +582,7 @@ class ExpertPlacing:
     # --- what others ask ---
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call of the service `experts`. Raises Refusal, RemoteProtocolError."""
+        """Handle a call to the `experts` service. Raises Refusal, RemoteProtocolError."""
         message = decode_message_untrusted(incoming.message)
         match message:
             case Probe():
@@ -610,7 +610,7 @@ class ExpertPlacing:
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 
     def _offer_untrusted(self, peer: PeerID, offer: SnapshotOffer) -> ExpertUID:
-        """Check what a host says of its own expert. Raises Refusal, RemoteProtocolError."""
+        """Validate a host's offer of its own expert. Raises Refusal, RemoteProtocolError."""
         uid = uid_untrusted(offer.uid)
         if uid not in self._known:
             raise RemoteProtocolError("that expert is not part of this run")
@@ -650,7 +650,7 @@ class ExpertPlacing:
         return self._peer.view.hosts(uid, trio.current_time())
 
     async def _take_over(self, peer: PeerID, offer: SnapshotOffer) -> int:
-        """Return the generation in which we host it now; 0: we do not. Raises Refusal, RemoteProtocolError."""
+        """Return the generation in which we now host it, or 0. Raises Refusal, RemoteProtocolError."""
         uid = self._offer_untrusted(peer, offer)
         if uid in self._handing:
             raise Refusal("busy", "that expert is being taken over", 1.0)

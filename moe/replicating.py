@@ -1,4 +1,4 @@
-"""Replicates popular and thin experts on other nodes: the I/O shell of `protocols.moe.replicas`.
+"""Replicates popular or under-replicated experts: the I/O shell of `protocols.moe.replicas`.
 
 A replica starts from a host-signed snapshot, serves the same calls in the host's generation and
 steps independently. Every few seconds it sends its parameters to the host, which blends them into
@@ -76,9 +76,9 @@ log = logging.getLogger(__name__)
 
 MEASURED_EVERY_S: Final = 1.0
 _SMOOTHED: Final = 0.2
-"""Weight of the latest second in an expert's share of the time."""
+"""Smoothing factor: the latest second's weight in an expert's share of compute time."""
 _REPLICA_S: Final = 30.0
-"""A replica has fetched and built the expert by then."""
+"""Time allowed for a replica to fetch and build the expert."""
 _AVERAGE_S: Final = 30.0
 _RELEASE_S: Final = 3.0
 
@@ -103,15 +103,15 @@ class Copies(Protocol):
     async def ask(
         self, peer: PeerID, message: Message, *, deadline_s: float
     ) -> Message | ErrorCode | None:
-        """Ask the service `experts`. Return the answer, the code of a refusal, or None when there is neither."""
+        """Call the `experts` service. Return the response, a refusal's code, or None if there is neither."""
         ...
 
     def status(self) -> tuple[Mapping[ExpertUID, int], Mapping[PeerID, int], int]:
-        """Return what we host with generations, how much more each other node has room for, and how much more we have."""
+        """Return our experts with their generations, other nodes' spare capacities, and our own."""
         ...
 
     def announce(self) -> None:
-        """State anew what we host, and its replicas."""
+        """Announce our experts and their replicas again."""
         ...
 
 
@@ -138,7 +138,7 @@ class ReplicaPlacing:
         self._caller = caller
         self._compute = compute
         self.named: Mapping[ExpertUID, tuple[PeerID, ...]] = {}
-        """Who answers for our experts as well."""
+        """The replicas of each of our experts."""
         self._shares: dict[ExpertUID, float] = {}
         self._seconds: dict[ExpertUID, float] = {}
         self._rows: dict[tuple[ExpertUID, int, PeerID], int] = {}
@@ -149,7 +149,7 @@ class ReplicaPlacing:
         peer.server.averaging = self.answer_average
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-        """Take part until cancelled."""
+        """Participate until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
@@ -163,19 +163,19 @@ class ReplicaPlacing:
                 self.feed(Measured(now_s, own, shares, spare, free))
 
     def rightful_seen(self, host_records: Mapping[ExpertUID, Sequence[HostRecord]]) -> None:
-        """The directory has been read."""
+        """Handle the host records from a DHT lookup."""
         self.feed(RightfulSeen(trio.current_time(), host_records))
 
     def hosted(self, uid: ExpertUID) -> None:
-        """We host it ourselves from now on."""
+        """Record that this node now hosts the expert."""
         self.core.forget(uid)
 
     def drain(self) -> None:
-        """Be nobody's replica, and have none."""
+        """Stop serving as a replica, and release our own replicas."""
         self.feed(DrainWanted(trio.current_time()))
 
     def feed(self, event: Event) -> None:
-        """Let the core take an event, and do what it says."""
+        """Pass an event to the core and perform its effects."""
         for effect in self.core.handle(event):
             self._perform(effect)
 
@@ -228,13 +228,13 @@ class ReplicaPlacing:
             over.set()
 
     async def told(self) -> None:
-        """Wait until everybody has been told, or does not answer."""
+        """Wait until every notification has been delivered or has failed."""
         await trio.lowlevel.checkpoint()  # what was begun just now counts
         for over in tuple(self._releases):
             await over.wait()
 
     def released(self, peer: PeerID, message: ReplicaOver) -> None:
-        """Answer a host that lets us go, or a replica that stops. Raises RemoteProtocolError."""
+        """Handle a release from a host or from a stopping replica. Raises RemoteProtocolError."""
         self.feed(Released(peer, uid_untrusted(message.uid), message.epoch))
 
     # --- as a host ---
@@ -253,7 +253,7 @@ class ReplicaPlacing:
         self.feed(Appointed(trio.current_time(), appoint, taken))
 
     async def answer_average(self, incoming: Incoming, message: Average) -> Answer:
-        """Blend a replica's parameters into ours, and answer with the outcome. Raises Refusal, RemoteProtocolError."""
+        """Blend a replica's parameters into ours and return the result. Raises Refusal, RemoteProtocolError."""
         uid, generation = uid_untrusted(message.uid), message.epoch
         expert = self._peer.server.experts.get(uid)
         ours = expert is not None and not expert.replica and expert.epoch == generation
@@ -276,7 +276,7 @@ class ReplicaPlacing:
     def _blend(
         self, expert: Expert, theirs: Tensor, rows: int, key: tuple[ExpertUID, int, PeerID]
     ) -> Tensor:
-        """On the compute thread. A replica's word on its rows never makes it count for more than we do."""
+        """On the compute thread. A replica's claimed row count never gives it more weight than the host."""
         own_rows = expert.stats.backward_rows - self._rows.get(key, 0)
         self._rows[key] = expert.stats.backward_rows
         share = min(0.5, rows / (rows + own_rows)) if rows else 0.0
@@ -290,7 +290,7 @@ class ReplicaPlacing:
     # --- as a replica ---
 
     async def offered(self, peer: PeerID, uid: ExpertUID, offer: SnapshotOffer) -> bool:
-        """Answer a host that wants us as its replica. Raises Refusal."""
+        """Handle a host's request that we become its replica. Raises Refusal."""
         if uid in self._offers:
             raise Refusal("busy", "this node is becoming a replica of that expert", 1.0)
         over, taken = self._offers[uid] = trio.Event(), [False]

@@ -37,7 +37,7 @@ from murmura.swarm.resources import Resources
 from murmura.swarm.state.part import Part
 
 CLIP_NORM: Final = 1.0
-"""On the gradient of each step of an expert: anybody in the run may send one."""
+"""Gradient norm limit for each expert step, since any member can send a gradient."""
 
 MakeTorchOptimizer: TypeAlias = Callable[[Any], torch.optim.Optimizer]
 """Parameters -> any optimizer of torch.optim."""
@@ -92,7 +92,7 @@ def grid_of(run: RunSpec, layer: str) -> Grid:
 
 
 def uid_of(run: RunSpec, text: str) -> ExpertUID:
-    """Return the expert that is named so. Raises ValueError when the run has no such place."""
+    """Parse an expert's name. Raises ValueError if the run's grids have no such position."""
     uid = ExpertUID.from_text(text)
     grid = grid_of(run, uid.layer)
     if uid not in grid:
@@ -101,9 +101,9 @@ def uid_of(run: RunSpec, text: str) -> ExpertUID:
 
 
 def flat_optimizer(make: MakeTorchOptimizer) -> tuple[MakeOptimizer, float]:
-    """Return what makes such an optimizer for a vector, and the learning rate that it was given.
+    """Return a factory of this optimizer for a flat vector, and its learning rate.
 
-    Raises ValueError for one that a vector cannot be trained with; the text names it.
+    Raises ValueError, naming the optimizer, if it cannot train a flat vector.
     """
 
     @functools.wraps(make, updated=())
@@ -146,18 +146,18 @@ class ScriptExperts:
         """Why the node has ended."""
         self.width = 0
         self.epoch = 0
-        """Of what is hosted; both are the mode's to say before it serves."""
+        """Generation of the hosted experts. The mode sets both attributes before it serves."""
 
     # --- the script's threads ---
 
     def host(self, hosting: Hosting, *, wait_s: float) -> None:
-        """Host these modules from now on. Raises RuntimeError, and what a module raises on a row of zeros."""
+        """Start hosting these modules. Raises RuntimeError, or a module's error on a row of zeros."""
         peer = self._wait_for_peer(wait_s)
         self._hosting = hosting
         trio.from_thread.run(self._host_all, peer, trio_token=self._token)
 
     def network(self, grid: Grid, *, wait_s: float) -> ExpertNetwork:
-        """Return what a layer asks. Raises RuntimeError when the network is not up in time."""
+        """Return the network for a layer. Raises RuntimeError if it is not up in time."""
         peer = self._wait_for_peer(wait_s)
         self._in_loop(lambda: peer.watch([grid]))
         return _Network(self)
@@ -184,7 +184,7 @@ class ScriptExperts:
         return self._peer
 
     def end(self, reason: str) -> None:
-        """The node has ended."""
+        """Record that the node has stopped."""
         self.reason = reason
         self._peer = None
         self._ended.set()
@@ -204,7 +204,7 @@ class ScriptExperts:
         return self._hosting.rate(version) if self._hosting is not None else 0.0
 
     async def serve(self, peer: ExpertPeer) -> None:
-        """Be this peer's, until cancelled; what was hosted before goes on where it was."""
+        """Serve through this peer until cancelled. Previously hosted experts resume with their state."""
         self._token = trio.lowlevel.current_trio_token()
         for expert in self._hosted.values():
             peer.server.put(expert)
@@ -306,7 +306,7 @@ class ScriptExpertsMode:
             await self._part.serve(peer)
 
     async def drain(self, deadline_s: float) -> None:
-        """Withdraw what is announced; calls under way are answered."""
+        """Withdraw the announcements. Calls in flight are still served."""
         if self._peer is None:
             return
         with trio.move_on_after(deadline_s):

@@ -79,7 +79,7 @@ class ExpertSearch:
     async def find(
         self, grid: Grid, scores: Sequence[Sequence[float]], *, beam: int
     ) -> Sequence[ExpertUID]:
-        """Return the experts alive with the highest scores, the best first; perhaps none."""
+        """Return the highest-scoring live experts, best first. May be empty."""
         began_s = trio.current_time()
         search = BeamSearch(grid, scores, beam=beam, until_s=began_s + PATIENCE_S)
         while True:
@@ -99,12 +99,12 @@ class ExpertSearch:
         self._hurry.set()
 
     def look_again(self, uid: ExpertUID) -> None:
-        """What is known of this expert has shown to be wrong, or somebody knows more."""
+        """Look up an expert again, because our record proved wrong or a peer has a newer one."""
         self._look_ups.hurry(uid.prefixes[-1:], trio.current_time())
         self._hurry.set()
 
     def percentiles_s(self) -> dict[str, float | None]:
-        """Return p50 and p95 of whole searches, and of looks at the directory."""
+        """Return the p50 and p95 latencies of whole searches and of DHT lookups."""
         found: dict[str, float | None] = {}
         for name, of in (("search", self._seconds), ("look_up", self._looks)):
             cuts = statistics.quantiles(of, n=20, method="inclusive") if len(of) > 1 else None
@@ -173,12 +173,12 @@ class ExpertAnnouncer:
         experts: Mapping[ExpertUID, int],
         replicas: Mapping[ExpertUID, tuple[PeerID, ...]] | None = None,
     ) -> None:
-        """State these from now on, with their generations and who answers for them as well; the latest call counts."""
+        """Set the experts to announce, with their generations and replicas. The latest call wins."""
         self.core.announce(experts, replicas)
         self._changed.set()
 
     def found(self, prefix: Prefix) -> None:
-        """Our own record is under this prefix."""
+        """Record that a lookup found our own record under this prefix."""
         if self.core.found(prefix):
             self._changed.set()
 
@@ -192,7 +192,7 @@ class ExpertAnnouncer:
             await self._changed.wait()
 
     async def write(self) -> None:
-        """Write what is not written yet."""
+        """Publish the pending records."""
         async with trio.open_nursery() as nursery:
             for prefix, value in self.core.changes():
                 nursery.start_soon(self._write, prefix, value)

@@ -50,7 +50,7 @@ from murmura.swarm.tensors.wire import from_wire, spec_of, to_wire
 log = logging.getLogger(__name__)
 
 ROWS_MAX: Final = 1 << 16
-"""In one request."""
+"""Maximum rows per request."""
 BODY_BYTES_MAX: Final = 256 * 1024 * 1024
 _HEADER_BYTES: Final = 4096
 _BUSY_S: Final = 0.2
@@ -64,14 +64,14 @@ class ExpertStats:
     backward_rows: int = 0
     steps: int = 0
     joined: int = 0
-    """Backward requests; more than `steps` where requests were computed together."""
+    """Number of backward requests. Exceeds `steps` when requests are batched."""
     stale_refused: int = 0
     staleness: float = 0.0
     """Steps between a forward pass and its gradient: moving average."""
     staleness_max: int = 0
     failed: int = 0
     seconds: float = 0.0
-    """That the compute thread has spent on it."""
+    """Compute thread time spent on this expert."""
     since_s: float = 0.0
     """When this node began to host it, by time.monotonic()."""
 
@@ -87,9 +87,9 @@ class Expert:
     out_row: tuple[int, ...]
     dtype: str
     frozen: bool = False
-    """Being handed over: it answers nothing."""
+    """Whether it is being handed off, and so serves no calls."""
     replica: bool = False
-    """Another node hosts it; we answer for it as well."""
+    """Whether this is a replica of another node's expert."""
     stats: ExpertStats = field(default_factory=ExpertStats)
     rows_max: int | None = None
     """Rows computed together, once the device has run out of memory."""
@@ -130,9 +130,9 @@ class ExpertServer:
         self._staleness_max = staleness_max
         self._newer = newer
         self.experts: dict[ExpertUID, Expert] = {}
-        """What we host, and what we are a replica of."""
+        """Both hosted experts and replicas."""
         self.averaging: Callable[[Incoming, Average], Awaitable[Answer]] | None = None
-        """Answers replicas of our experts."""
+        """Handles averaging calls from replicas of our experts."""
         self._limits = Limits(
             header_bytes_max=_HEADER_BYTES, body_bytes_max=BODY_BYTES_MAX, tensors_max=2
         )
@@ -152,10 +152,9 @@ class ExpertServer:
         device: str = "cpu",
         state: Mapping[str, Tensor] | None = None,
     ) -> Expert:
-        """Host a module that maps (rows, *row) to (rows, ...). It is taken over. Call it on the compute thread, or before it runs.
+        """Take over and host a module that maps (rows, *row) to (rows, ...).
 
-        Args:
-          state: a snapshot of the same module to continue from.
+        Call it on the compute thread or before that starts. `state` is a snapshot to resume from.
         """
         expert = build_expert(uid, module, optimizer, row=row, generation=generation, device=device)
         if state is not None:
@@ -164,17 +163,17 @@ class ExpertServer:
         return expert
 
     def put(self, expert: Expert) -> None:
-        """Answer for an expert from now on."""
+        """Start serving an expert."""
         self.experts[expert.uid] = expert
 
     def remove(self, uid: ExpertUID) -> None:
-        """Answer for it no more; what is being computed for it is still answered."""
+        """Stop serving an expert. Computations in flight still complete."""
         self.experts.pop(uid, None)
 
     # --- answering ---
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call of the service `expert`. Raises Refusal, RemoteProtocolError."""
+        """Handle a call to the `expert` service. Raises Refusal, RemoteProtocolError."""
         message = decode_message_untrusted(incoming.message)
         tensors = incoming.tensors
         match message:
@@ -203,7 +202,7 @@ class ExpertServer:
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 
     async def forward(self, expert: Expert, x: Tensor) -> tuple[Tensor, Output]:
-        """Apply an expert to rows (R, *row); also for a caller on this node. Raises Refusal, RemoteProtocolError."""
+        """Apply an expert to rows (R, *row), also for local callers. Raises Refusal, RemoteProtocolError."""
         key = (id(expert), "forward")
         y, version = await self._run(lambda items: _timed(expert, _forward, items), _Item(x), key)
         return y, Output(expert.epoch, version)
@@ -225,7 +224,7 @@ class ExpertServer:
 
     @property
     def hosted(self) -> Sequence[Expert]:
-        """What we host, without what we are a replica of."""
+        """The hosted experts, excluding replicas."""
         return [expert for expert in self.experts.values() if not expert.replica]
 
     def find(self, uid: ExpertUID, generation: int) -> Expert:
@@ -328,7 +327,7 @@ def build_expert(
     generation: int,
     device: str = "cpu",
 ) -> Expert:
-    """Take a module over, and look at what it makes of one row. On the compute thread."""
+    """Take over a module and probe its output on one row. On the compute thread."""
     hosted = HostedModule(module, optimizer, device=device)
     with torch.no_grad():
         y = hosted.module(torch.zeros(1, *row, dtype=hosted.flat.dtype, device=hosted.device))
@@ -391,7 +390,7 @@ def _within_memory(expert: Expert, compute: Callable[..., Tensor], *inputs: Tens
 
 
 def _whose_fault(item: _Item, error: NonFiniteError) -> Exception:
-    """The sender's, when what it sent is not finite; else nobody's: finite numbers that are too large."""
+    """Blame the sender for non-finite inputs, but no one for finite inputs that overflow."""
     sent = [item.x] if item.grad_y is None else [item.x, item.grad_y]
     if all(bool(torch.isfinite(tensor).all()) for tensor in sent):
         return error
@@ -403,7 +402,7 @@ def _joined(tensors: Sequence[Tensor]) -> Tensor:
 
 
 def _rows_untrusted(wire: WireTensor, row: tuple[int, ...], dtype: str) -> Tensor:
-    """Check dtype and shape, and wrap; whether it is finite shows when it is computed. Raises RemoteProtocolError."""
+    """Check dtype and shape, and wrap. Finiteness is checked on compute. Raises RemoteProtocolError."""
     shape = wire.spec.shape
     rows = shape[0] if shape else 0
     if not 0 < rows <= ROWS_MAX or wire.spec != TensorSpec(dtype, (rows, *row)):
@@ -418,7 +417,7 @@ def _rows_untrusted(wire: WireTensor, row: tuple[int, ...], dtype: str) -> Tenso
 def answer_rows_untrusted(
     wires: Sequence[WireTensor], like: Tensor, row: tuple[int, ...]
 ) -> Tensor:
-    """Check the answer to a call: one tensor, as many rows, the right dtype. Values are checked by whoever uses it.
+    """Check that a response is one tensor with the right rows and dtype. The caller checks the values.
 
     Raises RemoteProtocolError only.
     """

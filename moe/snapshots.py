@@ -36,12 +36,12 @@ class ExpertSnapshots:
         self._own: dict[ExpertUID, Held] = {}
         self._store = Store()
         self._kept: dict[ExpertUID, Snapshot] = {}
-        """Of what others host, or hosted: what the store says."""
+        """Backups of experts that others host or hosted, as recorded in the store."""
 
     # --- of hosted experts ---
 
     async def newest(self, uid: ExpertUID) -> Held | None:
-        """Return the newest state of a hosted expert, signed; made anew when the expert has stepped since the last."""
+        """Return a hosted expert's newest signed snapshot, retaking it if the expert has stepped."""
         expert = self._server.experts.get(uid)
         if expert is None or expert.replica:
             return None
@@ -70,29 +70,32 @@ class ExpertSnapshots:
         return await self._codec.run_own(make)
 
     def gave_up(self, uid: ExpertUID, *, keep: bool) -> None:
-        """An expert is not hosted here any more."""
+        """Record that an expert is no longer hosted here."""
         held = self._own.pop(uid, None)
         if held is not None and keep:
             self.shelve(uid, held)
 
     async def shelve_last(self, expert: Expert) -> None:
-        """Keep what an expert has learned since its last snapshot: the better claim may be a liar's, who has no state."""
+        """Save an expert's progress since its last snapshot: the winning claimant may be Byzantine.
+
+        Such a peer may have no state at all.
+        """
         self.shelve(expert.uid, await self._signed_state(expert))
 
     # --- kept for others ---
 
     @property
     def kept(self) -> Mapping[ExpertUID, SnapshotOffer]:
-        """What we keep for others."""
+        """The snapshots that we back up for other hosts."""
         return self._store.offers
 
     def shelve(self, uid: ExpertUID, held: Held) -> None:
-        """Keep what we have hosted ourselves, or kept before, unless something newer is here."""
+        """Keep a snapshot that we previously hosted or backed up, unless we have a newer one."""
         if self._store.put_own(uid, held.offer):
             self._kept[uid] = held.snapshot
 
     def held(self, uid: ExpertUID) -> Held | None:
-        """Return what we keep of an expert."""
+        """Return our backup of an expert."""
         offer = self._store.offers.get(uid)
         return Held(offer, self._kept[uid]) if offer is not None else None
 
@@ -106,7 +109,7 @@ class ExpertSnapshots:
         tensors: Mapping[str, Tensor],
         hosts: Callable[[], Sequence[HostRecord]],
     ) -> bool:
-        """Keep what was fetched, unless something better has come meanwhile."""
+        """Keep a fetched snapshot, unless a better one arrived in the meantime."""
         snapshot = await self._made(uid, offer.epoch, offer.version, tensors)
         if snapshot.manifest.root != offer.root:  # cut in chunks of another size than ours
             return False
@@ -118,7 +121,7 @@ class ExpertSnapshots:
     async def tensors(
         self, uid: ExpertUID, root: bytes, expected: Mapping[str, TensorSpec]
     ) -> Mapping[str, Tensor] | None:
-        """Return the state that we keep, if it is this one."""
+        """Return the tensors of our backup if it has this root."""
         kept = self._store.offers.get(uid)
         if kept is None or kept.root != root:
             return None
@@ -127,7 +130,7 @@ class ExpertSnapshots:
     # --- of both kinds ---
 
     def offer_of(self, uid: ExpertUID) -> SnapshotOffer | None:
-        """Return the newest that is here."""
+        """Return the offer of the newest local snapshot."""
         own = self._own.get(uid)
         return own.offer if own is not None else self._store.offers.get(uid)
 
@@ -146,7 +149,7 @@ class ExpertSnapshots:
         yield from self._kept.values()
 
     def writable(self, expected: Mapping[str, TensorSpec]) -> Writable:
-        """Return what is to be on disk: what we host, as it is now, and what we keep for others."""
+        """Return what to persist: the live state of hosted experts, and backups for other hosts."""
         kept = {
             uid: (part_kept(uid, Held(self._store.offers[uid], snapshot), expected), self._codec)
             for uid, snapshot in self._kept.items()

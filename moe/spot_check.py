@@ -34,16 +34,16 @@ log = logging.getLogger(__name__)
 _ROWS_MAX: Final = 16
 _PAUSE_S: Final = 5.0
 _SHARE: Final = 0.01
-"""Of the compute thread's time, where an expert is large."""
+"""Fraction of the compute thread's time for checks, which matters for large experts."""
 _STRIKES: Final = 3
-"""Wrong so often, it is no accident."""
+"""This many wrong responses are not an accident."""
 _FORGIVEN: Final = 0.1
-"""Of a strike, by each right answer."""
+"""Fraction of a strike that each correct response removes."""
 _FAR: Final = 0.2
-"""Of the length of an answer: another kind of machine, and steps that led away and back."""
+"""Tolerance relative to the output's norm, for hardware differences and non-monotonic steps."""
 
 _WITHHELD_S: Final = 120.0
-"""So long all calls of an expert come to nothing before its host is taken for one that withholds it."""
+"""A host is considered to withhold an expert once all calls to it have failed for this long."""
 _CALLS_MIN: Final = 5
 _SILENCES_MAX: Final = 4096
 
@@ -88,7 +88,7 @@ class SpotChecker:
     ) -> None:
         self.looks = 0
         self.found = 0
-        """Hosts, each as often as it was found false."""
+        """Number of detections. A host counts each time it is caught."""
         self._kept = kept
         self._build = build
         self._compute = compute
@@ -100,7 +100,7 @@ class SpotChecker:
         self._due_s = 0.0
 
     def answered(self, answered: Answered, x: Tensor) -> None:
-        """A host has answered. The first answer after a snapshot is the one that is surely older than the next."""
+        """Record a response. The first after a snapshot is sure to precede the next snapshot."""
         self._silences.pop((answered.uid, answered.peer), None)
         kept = self._kept().get(answered.uid)
         if kept is None or kept.host != answered.peer or answered.uid in self._noted:
@@ -112,7 +112,7 @@ class SpotChecker:
         )
 
     def absent(self, uid: ExpertUID, host: PeerID) -> None:
-        """A call came to nothing. Who is down is replaced long before this has a consequence."""
+        """Record a failed call. A host that is merely down is replaced long before this has any effect."""
         if uid not in self._kept():
             return  # we could not take it over
         now_s = trio.current_time()
@@ -134,7 +134,7 @@ class SpotChecker:
     async def renewed(
         self, uid: ExpertUID, before: Held | None, after: Held, expected: Mapping[str, TensorSpec]
     ) -> None:
-        """A newer snapshot is kept here: look at what was answered since the one before it, if it is time to."""
+        """Handle a newer snapshot: if a check is due, check the response since the previous one."""
         noted = self._noted.pop(uid, None)
         if noted is None or before is None:
             return
@@ -184,7 +184,7 @@ class SpotChecker:
 
 
 def is_far(answer: Tensor, before: Tensor, after: Tensor) -> bool:
-    """Tell whether no expert on its way from one state to the other can have given this answer."""
+    """Return whether no state between the two snapshots could have produced this output."""
     if answer.shape != before.shape:
         return True
     moved = float((after - before).norm())

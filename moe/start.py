@@ -18,7 +18,7 @@ from murmura.swarm.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
-    """Tell whether the run's trunk and experts can be made of these files. Raises StartMisfitError."""
+    """Check that these files provide the run's trunk and experts. Raises StartMisfitError."""
     needs = part_specs(run)
     found = {checkpoint.manifest.part: checkpoint for checkpoint in checkpoints}
     for odd in sorted(needs.keys() ^ found.keys()):
@@ -36,7 +36,7 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
 
 
 def part_specs(run: RunSpec) -> dict[str, dict[str, TensorSpec]]:
-    """Name, for every part of a moe run, all that its training depends on."""
+    """Return the specs of the full training state of every part of a moe run."""
     model, spec = run.model, run.settings(MoeSpec)
     assert isinstance(model, ByteTransformerSpec)
     nobody = cast("Any", None)  # only built, not asked

@@ -14,7 +14,7 @@ from murmura.protocols.moe.uid import Grid
 
 
 def call_figures(peer: ExpertPeer) -> dict[str, Any]:
-    """Return how calls and searches went, for the status."""
+    """Return call and search statistics for the status."""
     network, cuts = peer.network, peer.dispatch.percentiles_s()
     return {
         "calls": network.asked,
@@ -34,13 +34,13 @@ def expert_rows(
     now_s: float,
     clock_s: float,
 ) -> list[dict[str, Any]]:
-    """Return one row for each place of the grids.
+    """Return one row per grid position.
 
-    `epoch` is how often it has changed hands; `rows` counts what this node's own layers sent there; `steps`, `staleness` and `age_seconds` are known of experts that it
-    hosts itself.
+    `epoch` counts changes of host, and `rows` the rows sent by this node's layers. `steps`, `staleness`
+    and `age_seconds` are known only for local experts.
 
     Args:
-      layers: of the trunk here, in the order of `grids`; empty when it does not train.
+      layers: The local trunk's layers, in the order of `grids`. Empty if the node does not train.
     """
     rows = []
     for index, grid in enumerate(grids):
@@ -68,7 +68,7 @@ def expert_rows(
 def host_rows(
     dispatch: Dispatch, capacities: Mapping[PeerID, int], now_s: float
 ) -> list[dict[str, Any]]:
-    """Return one row for each node that is known, with what is thought of it."""
+    """Return one row per known node, with our assessment of it."""
     statuses = dispatch.statuses(now_s)
     rows = []
     for peer in sorted(capacities.keys() | statuses.keys()):

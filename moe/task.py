@@ -22,7 +22,7 @@ from murmura.swarm.learner.task import Batch, TextTask
 log = logging.getLogger(__name__)
 
 PATIENCE_S: Final = 60.0
-"""A step that finds too few experts is tried again for so long: experts are adopted within seconds."""
+"""How long a step that finds too few experts is retried. Experts are adopted within seconds."""
 _PAUSE_S: Final = 0.25
 
 
@@ -52,11 +52,11 @@ class MoeTask(TextTask):
         return build_remote(self._model, self._moe, seed, self._network)
 
     def write(self, module: nn.Module) -> Sample | None:
-        """The experts are elsewhere, and each letter would ask them all."""
+        """Generate no sample: each character would call all the remote experts."""
         return None
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
-        """Return the mean loss over a batch, (), in training with the routers' losses. Raises TooFewExpertsError."""
+        """Return the scalar mean loss of a batch, plus router losses in training. Raises TooFewExpertsError."""
         give_up_s = time.monotonic() + PATIENCE_S
         while True:
             try:

@@ -24,10 +24,10 @@ SECONDS_MIN = 2.0
 _SECONDS_MAX: Final = 120.0
 _SHARE: Final = 0.03
 _ROWS_MAX: Final = 100
-"""Of each split."""
+"""Maximum rows per split."""
 _FIRST_ROWS: Final = 2
 _MARGIN: Final = 0.8
-"""Of the remaining time, so that the next rows are likely to finish in it."""
+"""Fraction of the remaining time to plan for, so that the next rows are likely to finish."""
 
 
 def deadline_after(training_s: float) -> float:

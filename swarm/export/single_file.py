@@ -1,7 +1,7 @@
-"""The whole model as one safetensors file, and text from it. Nothing in the file can run code.
+"""Saves and loads a whole model as one safetensors file, which cannot execute code.
 
-The file holds the parameters of all stages under their names in the whole model, in C order, and the model's shape as
-metadata, so that it can be used without the run: `load_model` needs nothing else.
+The file has all stages' parameters in C order, under their names in the whole model. Its metadata
+describes the architecture, so `load_model` does not need the run.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _METADATA: Final = "murmura"
 
 
 class ExportError(Exception):
-    """The file is not a model we wrote, or the parameters are not those of a whole model."""
+    """The file is not a Murmura export, or the parameters do not form a whole model."""
 
 
 def describe(run: RunSpec, step: int) -> dict[str, Any]:
@@ -53,7 +53,7 @@ def check_stages(run: RunSpec, parameters: Mapping[str, Tensor]) -> None:
 
 
 def write_tensors(path: Path, tensors: Mapping[str, Tensor], about: Mapping[str, Any]) -> int:
-    """Write one safetensors file, atomically, and return its size in bytes. Equal tensors give equal files."""
+    """Write a safetensors file atomically and deterministically, and return its size in bytes."""
     metadata = {_METADATA: json.dumps(about, sort_keys=True)}
     # Wide types come first, so that every tensor is aligned.
     names = sorted(tensors, key=lambda name: (-tensors[name].element_size(), name))
@@ -64,7 +64,7 @@ def write_tensors(path: Path, tensors: Mapping[str, Tensor], about: Mapping[str,
 
 
 def read_export(path: Path) -> tuple[dict[str, Any], dict[str, Tensor]]:
-    """Return what an exported file says of itself, and its tensors. Raises ExportError."""
+    """Return an exported file's metadata and tensors. Raises ExportError."""
     try:
         with safe_open(path, framework="pt") as file:
             about = json.loads((file.metadata() or {})[_METADATA])
@@ -96,7 +96,7 @@ def load_model(path: Path) -> tuple[LayeredModelSpec, StageModule]:
 
 
 def check_parameters(module: nn.Module, parameters: Mapping[str, Tensor]) -> None:
-    """Raise ExportError where these are not all parameters of the module, in their shapes."""
+    """Raise ExportError unless these are all of the module's parameters, with the right shapes."""
     needed = {
         name: (parameter.shape, parameter.dtype) for name, parameter in module.named_parameters()
     }
@@ -120,7 +120,7 @@ def sample(
     context: int,
     temperature: float = TEMPERATURE,
 ) -> bytes:
-    """Continue a prompt byte by byte and return prompt and continuation: `TextModel.continued`, for a module alone."""
+    """Return a prompt and its continuation, like `TextModel.continued` for a bare module."""
     model = TextModel(module, context, run="", step=0)
     added = model.continued(prompt, length=length, temperature=temperature, seed=seed)
     return (prompt or END_OF_FILE) + bytes(added)

@@ -1,4 +1,4 @@
-"""Get next-token logits from the stages. Holds no weights, and does what `Route` decides."""
+"""Gets next-token logits from the stages, following `Route`. Holds no weights."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ from murmura.swarm.generation.tensors import check_untrusted
 log = logging.getLogger(__name__)
 
 ANSWERS_MAX: Final = 8
-"""That one node asks for at once."""
+"""Maximum concurrent generation requests of one node."""
 FEED_CEILINGS: Final = 5
 """A call waits behind training, so a replica that answers probes gets this many times `ceiling_s`."""
 _PROBE_S: Final = 0.25
@@ -68,11 +68,11 @@ class Prediction:
 
 
 class GenerationClient:
-    """The answers that this node asks for. Used on the event loop; methods raise GenerationError.
+    """Runs this node's generation requests on the event loop. Methods raise GenerationError.
 
     Args:
-      swarm: returns the current members and step, or None outside the run.
-      serve_locally: answers calls for this node's own stage.
+      swarm: Returns the current members and step, or None outside the run.
+      serve_locally: Serves calls to this node's own stage.
     """
 
     def __init__(

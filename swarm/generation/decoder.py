@@ -23,7 +23,7 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.tensors.wire import from_wire, to_wire
 
 _DEVICE_SHARE: Final = 0.125
-"""Of a GPU's free memory. A larger copy of the parameters stays on the host."""
+"""Fraction of a GPU's free memory. A larger copy of the parameters stays on the host."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 _SECONDS_MAX: Final = 30.0
 """Longer than in other modes, because each token waits for training calls."""
 _SHARE: Final = 0.05
-"""Of the run's time, for the samples of all members."""
+"""Fraction of the run's time for the samples of all members."""
 _RETRIES_S: Final = (2.0, 10.0, 60.0)
 
 

@@ -31,15 +31,15 @@ from murmura.swarm.gossip.table import Table
 from murmura.swarm.hosting.progress import advance
 
 EPS: Final = 1e-12
-"""Relative to the target variance: only keeps a quotient of two tiny numbers finite."""
+"""Relative to the target variance. Only keeps the ratio of two tiny values finite."""
 ROUNDING: Final = {torch.float32: 2.0**-44, torch.float64: 2.0**-102}
-"""Variance over squared mean, below which a tensor's spread is nothing but rounding (4 units in the last place)."""
+"""Variance over squared mean below which a tensor's spread is only rounding error (4 ULP)."""
 JUDGED_ELEMENTS: Final = 64
 """Smaller tensors do not count in `refused_rows`: their variance is a poor estimate."""
 JUDGED_VARIANCE: Final = 1e-8
-"""Nor those whose median is below this: biases that hardly anybody has trained yet."""
+"""Tensors with a lower median variance, such as barely trained biases, do not count either."""
 _BLOCK: Final = 1 << 15
-"""Numbers worked on at a time: 128 KiB of float32 stay in the second-level cache between two operations."""
+"""Elements per block: 128 KiB of float32 stay in the L2 cache between operations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +48,11 @@ class Moments:
 
     means: tuple[float, ...]
     variances: tuple[float, ...]
-    """0 exactly for tensors of one number, and where there is nothing but rounding."""
+    """Exactly 0 for single-element tensors, and if the spread is only rounding error."""
 
     @property
     def finite(self) -> bool:
-        """Whether every number is finite, and no tensor is so large that its variance overflows."""
+        """Whether all values are finite and no variance overflows."""
         return math.isfinite(sum(self.means)) and math.isfinite(sum(self.variances))
 
 
@@ -63,7 +63,7 @@ class Averaging:
     refused: tuple[int, ...]
     """Rows of `received` left out for their variance."""
     scales: tuple[float, ...]
-    """Of each tensor; 1 where nothing was corrected. Fades to 1 as the models come to agree."""
+    """Scale factor per tensor; 1 if uncorrected. Approaches 1 as the models converge."""
     finite: bool
 
 
@@ -100,17 +100,17 @@ def average_(
 ) -> Averaging:
     """Average the received models into our own, in place.
 
-    With `base` the average is of what peers pushed, ours included, and what we have trained since is added to it. So a
-    push that follows at once holds the newest batch in full and the news of the neighbours as well; averaging the trained
-    model instead would leave of the batch only `own_share`. A tensor that was corrected by a factor was averaged of models
-    that have little in common, and an update computed for one of them is worth less: it is divided by the factor.
+    With `base`, the pushed models (ours included) are averaged, and our update since is added on top.
+    The next push then carries the newest batch in full, along with the neighbours' progress. Averaging
+    the trained model would keep only `own_share` of that batch. The update is divided by each tensor's
+    correction factor: a large factor means dissimilar models, for which the update is less useful.
 
     Args:
       own: (table.elements,) float32 or float64; finite.
-      base: the same shape: `own` as it was pushed last. Changed in place to what was averaged, so that a second average
-        before the next push does not count the first one twice. None: `own` itself, as in the paper.
-      received: k >= 1 models of the same shape and dtype, finite, from distinct senders, none of them `own`.
-      received_moments: of each of them.
+      base: `own` as last pushed. Overwritten with the average, so that a second average before the
+        next push does not count the first twice. None uses `own` itself, as in the paper.
+      received: k >= 1 finite models like `own`, from distinct senders other than this peer.
+      received_moments: The moments of each received model.
     """
     if not received or len(received) != len(received_moments):
         raise LocalProtocolError("averaging takes at least one model, and the moments of each")
@@ -158,10 +158,10 @@ def refused_rows(
     *,
     factor: float,
 ) -> tuple[int, ...]:
-    """Return which models to leave out: one of their larger tensors has a variance far from the median.
+    """Return the models to exclude because a large tensor's variance is far from the median.
 
-    The median is of all models, our own included. With fewer than three there is none to speak of: a single model is then
-    compared with our own, and may be off by the factor's square.
+    The median includes our own model. With fewer than three models it is meaningless, so a single
+    model is compared with ours and may differ by the square of the factor.
     """
     refused: set[int] = set()
     if not factor:
@@ -182,9 +182,9 @@ def refused_rows(
 
 
 def clip_weights(own: Tensor, models: Sequence[Tensor]) -> list[float]:
-    """Return by what to shorten each model's difference from our own: to the median of their lengths at most.
+    """Return the factors that clip each model's distance from ours to the median distance.
 
-    Self-centred clipping (He, Karimireddy, Jaggi 2022, arXiv:2202.01545) with a radius that follows the neighbours.
+    Self-centred clipping (He, Karimireddy, Jaggi 2022, arXiv:2202.01545) with an adaptive radius.
     """
     lengths = [_distance(own, model) for model in models]
     limit = statistics.median(lengths)
@@ -194,7 +194,7 @@ def clip_weights(own: Tensor, models: Sequence[Tensor]) -> list[float]:
 def target_variances(
     own: Sequence[float], received: Sequence[Sequence[float]], spec: GossipSpec
 ) -> list[float]:
-    """Return the variance that each tensor is to have."""
+    """Return each tensor's target variance."""
     if spec.target == "own":
         return list(own)
     columns = zip(*received, strict=True)
@@ -208,9 +208,9 @@ def target_variances(
 
 
 def scale_of(target: float, variance: float) -> float:
-    """Return by what a tensor's spread is to be multiplied. 1 when there is none, or none is wanted.
+    """Return the factor for a tensor's spread, or 1 if its variance or the target is 0.
 
-    A target of 0 is that of neighbours who have not trained a bias yet: no reason to undo ours.
+    A target of 0 means that the neighbours have not trained a bias yet, so ours is kept.
     """
     if target <= 0.0 or variance <= 0.0:
         return 1.0

@@ -10,7 +10,7 @@ from murmura.swarm.whole_model.forecast import trained_numbers
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:
-    """Return what a batch asks of so many nodes."""
+    """Return the cost of one batch on `nodes` nodes."""
     spec = run.settings(GossipSpec)
     model = trained_numbers(run) * DTYPE_BYTES[getattr(run.model, "dtype", "float32")]
     pushed = model * spec.push_share * min(spec.degree, nodes - 1) / spec.batches

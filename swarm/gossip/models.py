@@ -26,7 +26,7 @@ from murmura.swarm.state.snapshot import Snapshot
 
 _WORSE_SHARE: Final = 0.05
 _WORSE_LOSS: Final = 0.05
-"""A loss is clearly worse if it is higher by that share plus this."""
+"""A loss is clearly worse if it is higher by the relative margin plus this absolute one."""
 
 
 @dataclass(slots=True)
@@ -57,14 +57,14 @@ class Models:
         self._newest = 0
         self._readers: dict[int, int] = {}
         self._base = spool.clone(learner.flat, None)
-        """Our model as it was pushed last, and averaged since; at first the initial one."""
+        """Our model as last pushed, plus later averaging. Initially the initial model."""
         self._good: Tensor | None = None
-        """The newest snapshot: what a roll-back returns to."""
+        """The newest snapshot, which a rollback restores."""
 
     # --- on the compute thread ---
 
     def copy(self) -> Tensor | None:
-        """Return a copy of the model; None when it is not finite, by the measure that neighbours apply to it."""
+        """Return a copy of the model, or None if it fails the neighbours' finiteness check."""
         copied = spool.clone(self.learner.flat, None)
         if not moments(copied, self.table).finite:
             return None
@@ -94,14 +94,14 @@ class Models:
         self._base.copy_(self.learner.flat.detach())
 
     def adopt(self, vector: Tensor, trained: int) -> None:
-        """Take a fetched model for ours, with so many batches behind it."""
+        """Replace our model with a fetched one that has trained `trained` batches."""
         self.learner.trained = max(self.learner.trained, trained)
         self.learner.replace_parameters(vector)
         self._good = vector
         self._base.copy_(vector)
 
     def try_out(self, vector: Tensor) -> tuple[float, float] | None:
-        """Return the loss of a fetched model and of our own, on a batch of ours; None for a script."""
+        """Return the losses of a fetched model and ours on a local batch, or None for a script."""
         if (evaluator := self.learner.evaluator) is None:
             return None
         batch = evaluator.batches(self.learner.trained)
@@ -127,13 +127,13 @@ class Models:
         return moments(vector, self.table if part is None else self.parts[part])
 
     def hashed(self, vector: Tensor, sequence: int, folder: Path | None = None) -> Snapshot:
-        """Return a snapshot as it is fetched: the model's tensors by name, hashed."""
+        """Return a fetchable snapshot: the model's named tensors and their hashes."""
         return Snapshot.of(self.tensors_of(vector), part=MODEL, version=sequence, folder=folder)
 
     # --- on the event loop ---
 
     def keep(self, sequence: int, vector: Tensor) -> None:
-        """This is our newest snapshot from now on."""
+        """Record our newest snapshot."""
         self._snapshots[sequence] = vector
         self._newest = sequence
         self._good = vector
@@ -162,14 +162,14 @@ class Models:
         return vector
 
     def open_part(self, sequence: int, part: int) -> Tensor:
-        """Return a part of a snapshot to be sent; give it back with `close_part`. Raises KeyError."""
+        """Return a part of a snapshot for sending. Release it with `close_part`. Raises KeyError."""
         table = self.parts[part]
         vector = self._snapshots[sequence]
         self._readers[sequence] = self._readers.get(sequence, 0) + 1
         return vector[table.start : table.end]
 
     def close_part(self, sequence: int) -> None:
-        """The push is over."""
+        """Release a part after its push."""
         self._readers[sequence] -= 1
         if not self._readers[sequence]:
             del self._readers[sequence]

@@ -97,12 +97,12 @@ log = logging.getLogger(__name__)
 
 GOSSIP_SERVICE: Final = "gossip"
 _FIRST_PUSH_S: Final = 20.0
-"""For the first push to a peer; afterwards it follows what its pushes took."""
+"""Timeout of the first push to a peer. Later timeouts adapt to its measured push time."""
 _PUSH_BYTES_PER_S: Final = 64 * 1024
 """A large push continues for as long as it keeps this rate."""
 _SMALL_PUSH_BYTES: Final = 1 << 20
 _MEASURED_BYTES_PER_S: Final = 100e6
-"""The slowest that a neighbour may check a push before it answers."""
+"""The slowest rate at which a neighbour may check a push before it responds."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -113,9 +113,9 @@ class GossipHooks(Hooks):
     averaged: Callable[[Averaging], None]
     rolled_back: Callable[[], None]
     stepped: Callable[[], Awaitable[None]]
-    """A batch is trained. May wait, for the compute thread only."""
+    """Called after each batch. May wait only for the compute thread."""
     own_part: Callable[[], Part] | None = None
-    """Returns the model as it is checkpointed. None: it is not kept before a stale model dilutes it."""
+    """Returns the model to checkpoint before a stale model dilutes it. None disables this."""
 
 
 class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
@@ -167,26 +167,26 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self._answers: dict[int, trio.Event] = {}
         self._verdicts: dict[int, PushAnswer] = {}
         self._push_s: dict[PeerID, float] = {}
-        """How long a push to this peer takes, about."""
+        """Estimated duration of a push to each peer."""
         self.snapshots = Snapshots(lambda name: None, resources.compute, resources.codec)
         self._offered: Snapshot | None = None
         self._offered_of: tuple[int, int] | None = None
         self._send_job, self._jobs = trio.open_memory_channel[Callable[[], Awaitable[None]]](2)
-        """The core has one job done at a time, and a model adopted before it."""
+        """The core requests one job at a time, possibly preceded by the adoption of a model."""
         largest = max(part.elements for part in models.parts)
         body = largest * models.learner.flat.element_size()
         self.limits = Limits(header_bytes_max=HEADER_BYTES, body_bytes_max=body, tensors_max=1)
-        """Of a message to the service `gossip`.
+        """Limits of a message to the `gossip` service.
 
-        Whoever is in the run may send a body as large as a part: a neighbour may know of us before we know of it, and must
-        not be blamed for that. What strangers can make us hold is bounded by the node's guard.
+        Any member may send a body as large as a part, because a neighbour may discover us first and
+        must not be blamed for it. The node's guard bounds the memory that non-members can use.
         """
         context.guard.allow_body(body)
         self._offer_s = offer_wait_s(models.table.elements)
         self._offer_lock = trio.Lock()
         self.snapshots_taken = 0
         self.started_from: PeerID | None = None
-        """The neighbour whose model ours began with."""
+        """The neighbour whose model we started from."""
         self.diluted: Abandoned | None = None
         """Our model before the last average with stale ones."""
 
@@ -245,7 +245,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 assert_never(effect)
 
     def _do_next(self, job: Callable[..., Awaitable[None]], *args: Any) -> None:
-        """Work on the model: one job after the other, in the order in which the core wants them."""
+        """Run one job on the model. Jobs run sequentially, in the core's order."""
         self._send_job.send_nowait(functools.partial(job, *args))
 
     async def _do_jobs(self) -> None:
@@ -388,7 +388,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
     # --- what others ask ---
 
     async def answer(self, incoming: Incoming) -> Answer:
-        """Answer one call, or take one cast, of the `gossip` service."""
+        """Handle one call or cast to the `gossip` service."""
         message = decode_message_untrusted(incoming.message)
         match message:
             case Push():
@@ -403,7 +403,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
                 raise RemoteProtocolError(f"{type(message).__name__} is not a request")
 
     async def _take_push(self, incoming: Incoming, push: Push) -> PushAnswer:
-        """Measure what came, show it to the core, and return its verdict."""
+        """Compute a push's moments, pass them to the core and return its verdict."""
         handle = next(self._handles)
         expected = self._part_spec(push.part)
         wire = incoming.tensors[0] if incoming.tensors else None
@@ -443,7 +443,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         return TensorSpec(str(flat.dtype).removeprefix("torch."), (table.elements,))
 
     async def _offer(self) -> ModelOffer:
-        """Say which model can be fetched from us; it is hashed when somebody asks."""
+        """Return the offer of our fetchable model, which is hashed on demand."""
         status, vector = self.core.offer, self._models.newest
         layout = self._models.layout.digest
         if status is None or vector is None:
@@ -480,7 +480,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         self._driver.feed(OfferAnswered(trio.current_time(), peer, offer))
 
     async def _fetch(self, peer: PeerID, offer: ModelOffer) -> None:
-        """Fetch what a neighbour signed for, and try it."""
+        """Fetch and evaluate the model that a neighbour signed."""
         try:
             vector = await self._fetched(peer, offer)
         except (FetchError, RemoteProtocolError) as error:
@@ -520,7 +520,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         return await self._codec.run_own(functools.partial(self._models.vector_of, state.tensors))
 
     async def fetch_newest(self, peer: PeerID) -> Tensor | None:
-        """Return a neighbour's newest model, for an export; None when it cannot be had."""
+        """Return a neighbour's newest model for an export, or None if it is unavailable."""
         with suppress(*CALL_FAILURES, FetchError):
             offer = await self._ask(peer, OfferWanted(), ModelOffer, deadline_s=self._offer_s)
             if offer.root:
@@ -529,5 +529,5 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
 
 
 def _elements(wire: WireTensor | None) -> int:
-    """Count the numbers in a body; one that is no vector has a wrong number of them."""
+    """Count the elements in a body. One that is not a vector yields an invalid count."""
     return wire.spec.shape[0] if wire is not None and len(wire.spec.shape) == 1 else 0

@@ -17,7 +17,7 @@ class ScriptGossipMode(ScriptMode[Models, GossipPeer], GossipMode):
         return Models(learner, self._spec)
 
     def stop(self) -> None:
-        """Neighbours' models are alike and never the same, so there is no last average to wait for."""
+        """Neighbours' models are never identical, so there is no final average to wait for."""
         self._thread.free.set()
 
     @property

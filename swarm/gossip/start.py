@@ -15,9 +15,9 @@ from murmura.swarm.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
-    """Tell whether the run's model can be made of this file. Raises StartMisfitError.
+    """Check that this file provides the run's model. Raises StartMisfitError.
 
-    What cannot be built without the run's data, where that is not here, is not looked at: a node says so when it begins.
+    Skipped if building the model needs data that is not here; a node then reports it at startup.
     """
     try:
         specs = model_specs(run)
@@ -27,6 +27,6 @@ def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:
 
 
 def model_specs(run: RunSpec) -> dict[str, TensorSpec]:
-    """Name all that a peer's training depends on. Raises DataError."""
+    """Return the specs of a peer's full training state. Raises DataError."""
     hosted = HostedModule(open_task(run).build(run.seed), run.optimizer)
     return expected_specs(hosted.state())

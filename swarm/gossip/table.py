@@ -63,7 +63,7 @@ class Table:
 
     @classmethod
     def of_shapes(cls, shapes: Iterable[tuple[str, tuple[int, ...]]]) -> Table:
-        """Lay tensors one after the other, in this order."""
+        """Lay out tensors consecutively, in this order."""
         slots, start = [], 0
         for name, shape in shapes:
             slots.append(Slot(name, shape, start))
@@ -71,7 +71,7 @@ class Table:
         return cls(tuple(slots))
 
     def parts(self, count: int) -> tuple[Table, ...]:
-        """Cut between tensors in at most `count` parts of about the same size; none is empty."""
+        """Split at tensor boundaries into at most `count` non-empty parts of similar size."""
         groups: list[list[Slot]] = [[] for _ in range(count)]
         for slot in self.slots:
             middle = (slot.start + slot.end) / 2 - self.start
@@ -79,7 +79,7 @@ class Table:
         return tuple(Table(tuple(group)) for group in groups if group)
 
     def layout(self, *, dtype: str, parts: int) -> ModelLayout:
-        """Say what the core must know of a model: peers whose digests differ cannot average."""
+        """Return the model's layout for the core. Peers with different digests cannot average."""
         cut = self.parts(parts)
         names = [[slot.name, list(slot.shape)] for slot in self.slots]
         told = ["murmura gossip layout", dtype, names, [[p.start, p.end] for p in cut]]

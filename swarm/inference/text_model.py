@@ -19,12 +19,12 @@ __all__ = ["TEMPERATURE", "TextModel", "drawn"]
 
 @dataclass(frozen=True, slots=True)
 class TextModel:
-    """What `murmura export` wrote, ready to use.
+    """A model written by `murmura export`, ready for text generation.
 
     Args:
-      module: maps (N, T) bytes to (N, T, 256) logits of the byte that follows each.
-      context: bytes that it sees at once.
-      run, step: where it comes from.
+      module: Maps (N, T) bytes to (N, T, 256) next-byte logits.
+      context: Context length in bytes.
+      run, step: The run and step that it was exported from.
     """
 
     module: nn.Module
@@ -40,12 +40,12 @@ class TextModel:
         temperature: float = TEMPERATURE,
         seed: int | None = None,
     ) -> str:
-        """Return the prompt and how the model goes on with it.
+        """Return the prompt followed by the model's continuation.
 
         Args:
-          length: bytes to add; a letter outside of ASCII takes several.
-          temperature: 0 always takes the likeliest byte, 1 follows the model's own odds.
-          seed: one seed gives one text; None gives another one each time.
+          length: Number of bytes to generate. A non-ASCII character takes several.
+          temperature: 0 decodes greedily, and 1 samples from the model's distribution.
+          seed: Makes the output reproducible. None uses a random seed.
         """
         added = self.continued(prompt.encode(), length=length, temperature=temperature, seed=seed)
         return prompt + bytes(added).decode("utf-8", "replace")

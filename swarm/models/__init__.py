@@ -1,1 +1,1 @@
-"""Networks that can be cut in stages."""
+"""Models that can be split into pipeline stages."""

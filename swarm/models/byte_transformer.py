@@ -1,12 +1,12 @@
-"""A decoder-only transformer over bytes, cut in stages. What is unusual:
+"""A decoder-only byte-level transformer that can be split into stages. Design choices:
 
-- every parameter is a matrix: no biases, and norms without gains (as in nanochat)
-- rotary positions (arXiv:2104.09864), so stage 0 holds no position table
-- head and embedding are two matrices: they live on different peers
-- smooth activation (GELU) and no zero-initialised matrix: two peers that sum the same gradients in another order
-  must end up with the same weights but for rounding, so nothing may amplify rounding (docs/decisions.md)
+- Every parameter is a matrix: there are no biases or norm gains (as in nanochat).
+- Rotary positions (arXiv:2104.09864), so stage 0 has no position table.
+- The head and the embedding are untied, because they live on different peers.
+- A smooth activation (GELU) and no zero-initialized matrix, so nothing amplifies rounding errors.
+  Summing gradients in a different order must give the same weights up to rounding (docs/decisions.md).
 
-Letters: B sequences, T tokens, C = model.width, H heads, D = C / H.
+Shapes: B sequences, T tokens, C = model.width, H heads, D = C / H.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def build(spec: ByteTransformerSpec, cut: Cut, seed: int) -> ByteTransformerStag
 
 
 def _initial_deviation(name: str, spec: ByteTransformerSpec) -> float:
-    """Residual branches are scaled down with depth (GPT-2), so that the stream keeps its size at the start."""
+    """Scale residual branches down with depth (GPT-2) to preserve the stream's initial magnitude."""
     if name.startswith("embedding.") or name == "directions":
         return 1.0  # of directions only the angles count: the larger the numbers, the slower these turn
     if name.startswith("head."):
@@ -109,7 +109,7 @@ class Attention(nn.Module):
 
 
 def _rotate(x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
-    """Turn each pair (x[i], x[i + D/2]) by its position's angle. x: (B, T, heads, D); cos, sin: (T, 1, D/2)."""
+    """Rotate each pair (x[i], x[i + D/2]) by its angle. x: (B, T, heads, D); cos, sin: (T, 1, D/2)."""
     a, b = x.chunk(2, dim=-1)  # (B, T, heads, D/2)
     return torch.cat([a * cos - b * sin, a * sin + b * cos], dim=-1)
 
@@ -138,11 +138,11 @@ class Layer(nn.Module):
 
 
 class Link(nn.Module):
-    """One end of a narrow way between stages: activations in the coordinates of some orthonormal directions, or back from them.
+    """One end of a bottleneck between stages: projects activations onto an orthonormal basis, or back.
 
-    The tokens go with them, eight numbers each, so what a token is by itself need not: each end has a table of that. Of the
-    directions any matrix is trained; its columns are made orthonormal each time. So an optimizer's step needs no repair, which
-    would have to give the same bits on every machine. Both ends begin alike, and learn apart.
+    Tokens are sent too, as eight values each, so each end keeps a per-token table instead of sending that
+    component. The basis is an unconstrained matrix, orthonormalized on each use, so optimizer steps need
+    no bit-reproducible correction. Both ends are initialized identically and train independently.
     """
 
     def __init__(self, width: int, passed: int) -> None:
@@ -151,7 +151,7 @@ class Link(nn.Module):
         self.tokens = nn.Embedding(VOCABULARY, width)
 
     def _orthonormal(self) -> Tensor:
-        """Return (C, r) that changes little when the weight does."""
+        """Return an orthonormal (C, r) basis that varies smoothly with the weight."""
         q, r = torch.linalg.qr(self.directions)
         return cast("Tensor", q * r.diagonal().sign())
 
@@ -195,7 +195,7 @@ class ByteTransformerStage(StageModule):
         self.register_buffer("sin", sin, persistent=False)
 
     def forward(self, x: Tensor, cache: ByteCache | None = None) -> Tensor:
-        """Map tokens (B, T) or activations (B, T, C) to activations (B, T, C), or at the last stage to logits (B, T, 256)."""
+        """Map tokens (B, T) or activations (B, T, C) to activations, or to logits (B, T, 256) if last."""
         tokens = x.int()  # but for activations, which bring them along
         if self.cut.is_first:
             x = self.embedding(tokens)  # (B, T, C)
@@ -218,7 +218,7 @@ class ByteTransformerStage(StageModule):
 
 
 def _ends_of_links(spec: ByteTransformerSpec, cut: Cut) -> list[str]:
-    """Name the ends of links that these layers have: behind the last one of each stage, and before the first one of the next."""
+    """Name the link ends in these layers: after each stage's last layer and before the next's first."""
     stages = 1 if spec.link is None else spec.link.stages
     ends = []
     for stage in range(1, stages):

@@ -1,4 +1,4 @@
-"""What a whole model is that maps samples to classes, and its initial weights."""
+"""Input shapes and weight initialization of classifiers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from murmura.swarm.models.initial import fill_uniform
 
 @dataclass(frozen=True, slots=True)
 class SampleShape:
-    """What goes in and comes out."""
+    """A classifier's input and output shape."""
 
     channels: int
     height: int
@@ -25,23 +25,23 @@ class SampleShape:
 
 
 def peer_seed(seed: int, peer: PeerID) -> int:
-    """Return the seed of a peer's independent start, where peers are not to start from the same weights."""
+    """Return a peer's own seed, for runs in which peers start from different weights."""
     digest = hashlib.sha256(b"murmura independent start:%d:" % seed + peer).digest()
     return int.from_bytes(digest[:8], "little") >> 1
 
 
 def build_quietly(make: Callable[[], nn.Module], dtype: str) -> nn.Module:
-    """Make a module without moving torch's global generator; its weights are filled in afterwards."""
+    """Build a module without advancing torch's global RNG. Its weights are initialized afterwards."""
     with torch.random.fork_rng(devices=[]):
         return make().to(getattr(torch, dtype))
 
 
 @torch.no_grad()
 def fill_for_relu(module: nn.Module, *, seed: int, output: str) -> None:
-    """Fill the weights so that signals keep their size through ReLUs (He et al. 2015, arXiv:1502.01852); biases with 0.
+    """Apply He initialization (He et al. 2015, arXiv:1502.01852), and zero the biases.
 
     Args:
-      output: name of the weight without a ReLU behind it.
+      output: Name of the weight that is not followed by a ReLU.
     """
     for name, parameter in module.named_parameters():
         if parameter.dim() < 2:

@@ -1,4 +1,4 @@
-"""What every kind of model offers, built in or installed."""
+"""The interface of built-in and installed models."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from murmura.swarm.models.cut import Cut
 class StageModule(nn.Module):
     """One stage of a model.
 
-    `forward` maps activations (B, T, width) to the same shape; the first stage takes tokens (B, T) instead, the last
-    one returns logits (B, T, vocabulary). Parameter names are those of the whole model, so they do not depend on the
-    cut. No buffer, dropout or other state may change between calls: any replica must give the same answer.
+    `forward` maps activations (B, T, width) to the same shape, but the first stage takes tokens (B, T)
+    and the last returns logits (B, T, vocabulary). Parameters have their whole-model names, whatever the
+    split. Replicas must agree, so no buffer, dropout or other state may change between calls.
     """
 
     activation_budget: int | None = None
@@ -27,5 +27,6 @@ class StageModule(nn.Module):
 
 
 BuildStage: TypeAlias = Callable[[Any, Cut, int], StageModule]
-"""(spec, cut, seed) -> module on the CPU. The spec is of the run file's kind that names the model. Weights depend on the seed and the parameter's name alone
-(`swarm.models.initial`)."""
+"""(run file's model spec, cut, seed) -> module on the CPU. Weights depend only on the seed and the
+parameter's name (`swarm.models.initial`).
+"""

@@ -1,7 +1,7 @@
-"""Convolutions of 3 x 3 with ReLU and pooling, then one fully connected layer.
+"""3 x 3 convolutions with ReLU and pooling, followed by one fully connected layer.
 
-With `norm`, a batch normalisation follows each convolution. Its running statistics are buffers and describe one peer's
-own data: they are no parameters, and stay with the peer where models are averaged.
+With `norm`, batch normalization follows each convolution. Its running statistics are buffers that
+describe one peer's data, so they are not averaged with the model.
 """
 
 from __future__ import annotations

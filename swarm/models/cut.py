@@ -1,4 +1,4 @@
-"""How a model is cut in stages: contiguous runs of layers, even or sized for given machines."""
+"""Splits a model into stages of contiguous layers, evenly or sized for given machines."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from murmura.protocols.run.model import LayeredModelSpec
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """One stage of a model: its layers, and whether it holds an end."""
+    """One stage of a model: its layers, and whether it is the first or the last."""
 
     layers: range
-    """Indices in the whole model, so that a layer has one name however the model is cut."""
+    """Indices in the whole model, so that layer names do not depend on the split."""
     is_first: bool
     """Holds the embedding."""
     is_last: bool
@@ -77,12 +77,12 @@ def cut_for(model: LayeredModelSpec, *, stages: int, stage: int, layers: Sequenc
 
 
 def cut_of(*, layers: int, stages: int, stage: int, head: int = 0) -> Cut:
-    """Return the layers of one stage. Where they cannot be even, earlier stages get one layer more.
+    """Return the layers of one stage. Leftover layers go to earlier stages.
 
-    The last stage has the head to compute, so it is the one to be spared.
+    This spares the last stage, which also computes the head.
 
     Args:
-      head: how many layers the output costs as much as, where it costs as much as any.
+      head: The head's cost, measured in layers, if it is at least one.
     """
     if not 1 <= stages <= layers or not 0 <= stage < stages:
         raise LocalProtocolError(f"{layers} layers cannot give stage {stage} of {stages}")

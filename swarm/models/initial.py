@@ -1,8 +1,8 @@
-"""Initial weights that depend on the run's seed and the parameter's name alone.
+"""Initial weights that depend only on the run's seed and the parameter's name.
 
-Peers build their stages apart and must start with the same bits. So nothing here depends on the order of
-construction, on how the model is cut or on the global generator; and the numbers are scaled integers, because normal
-ones go through logarithms and cosines that differ in the last bit between processors.
+Peers build their stages independently and must start bit-identical, so nothing depends on construction
+order, the stage split or the global RNG. Values are scaled integers, because normal samples use
+logarithms and cosines, whose last bit differs between CPUs.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Which network a run's `model.kind` names: a built-in one, or one installed locally as an entry point.
+"""Resolves a run's `model.kind` to a built-in model or a locally installed entry point.
 
-Code never comes from the network: a run only names a kind, and what that name means is decided by what its
-volunteer has installed under the entry-point group `murmura.models`. Such an entry point is a
-`swarm.models.contract.BuildStage`.
+Code never comes from the network. A run only names a kind, which is looked up in the entry-point
+group `murmura.models` on each machine. Such an entry point is a `swarm.models.contract.BuildStage`.
 """
 
 from __future__ import annotations
@@ -33,16 +32,16 @@ ENTRY_POINT_GROUP: Final = "murmura.models"
 BuildInstalled: TypeAlias = Callable[[InstalledModelSpec, SampleShape, int], nn.Module]
 
 _OUTLINED_MIN: Final = 1 << 20
-"""Of layers x width x width. Smaller models are built faster than torch loads its meta kernels."""
+"""Threshold on layers x width x width. Smaller models build faster than torch loads meta kernels."""
 _BUILT_IN: Final[dict[str, BuildStage]] = {"byte-transformer": byte_transformer.build}
 _OF_EXTRAS: Final = {"huggingface": ("murmura.swarm.huggingface.network", "build")}
 """Kind -> module and function, imported when a run wants it."""
 
 
 def build_whole(spec: ModelSpec, shape: SampleShape, seed: int) -> nn.Module:
-    """Build a whole model that classifies samples, with initial weights from the seed. Raises UnknownModelError.
+    """Build a classifier with initial weights from the seed. Raises UnknownModelError.
 
-    An installed model of this use is a function (InstalledModelSpec, SampleShape, seed) -> nn.Module.
+    An installed classifier is a function (InstalledModelSpec, SampleShape, seed) -> nn.Module.
     """
     if isinstance(spec, MlpSpec):
         return mlp.build(spec, shape, seed)
@@ -61,7 +60,7 @@ class UnknownModelError(Exception):
 def build_stage(
     spec: LayeredModelSpec, stages: int, stage: int, seed: int, layers: Sequence[int] = ()
 ) -> StageModule:
-    """Build one stage with its initial weights. Raises UnknownModelError, and DataError where its files cannot be used."""
+    """Build one stage with its initial weights. Raises UnknownModelError, or DataError for bad files."""
     return _builder(spec.kind)(spec, cut_for(spec, stages=stages, stage=stage, layers=layers), seed)
 
 

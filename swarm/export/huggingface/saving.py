@@ -1,4 +1,4 @@
-"""A trained model as the folder that `from_pretrained` reads."""
+"""Saves a trained model as a directory that `from_pretrained` reads."""
 
 from __future__ import annotations
 
@@ -65,16 +65,16 @@ def save_folder(
     dtype: str = "",
     data: DataSpec | None = None,
 ) -> int:
-    """Write a model folder, or one with adapters where a run trains those, and return its size in bytes. Raises DataError, OSError.
+    """Write a model or adapter directory, and return its size in bytes. Raises DataError, OSError.
 
     Args:
-      model: the run's; config and tokenizer are taken from its folder.
-      parameters: all that is trained, under the names in the run. May be lazy.
-      merge: write the whole model also where adapters are trained.
-      turns: it has learned from conversations, with this around their texts.
-      dtype: of the weights. By default a whole model trained on `examples` keeps the type of its
-        source, and everything else is float32.
-      data: the run's.
+      model: The run's model. The config and tokenizer come from its directory.
+      parameters: All trained parameters, under their names in the run. May be lazy.
+      merge: Write the whole model even if the run trains adapters.
+      turns: The markup around each turn, if the model was trained on conversations.
+      dtype: Type of the weights. By default, a whole model trained on `examples` keeps the type of
+        its source, and everything else is float32.
+      data: The run's data spec.
     """
     if path.exists() and not path.is_dir():
         raise DataError(f"{path} is a file: name a directory for this run's model")

@@ -17,13 +17,13 @@ from murmura.swarm.huggingface.weights import as_frozen
 
 
 class TrainedModel:
-    """Adapters are merged into the weights that they were trained with, whose rounding they make up for.
+    """Merges adapters into the weights they were trained with, whose rounding they compensate for.
 
     Args:
-      parameters: all that the run trains, under its names. May be lazy.
-      original: merge them into the folder's weights instead, even if training quantized those.
+      parameters: All trained parameters, under their names in the run. May be lazy.
+      original: Merge into the source directory's weights, even if training quantized them.
     Raises:
-      DataError: they are not those of the whole model.
+      DataError: The parameters do not cover the whole model.
     """
 
     def __init__(
