@@ -30,7 +30,7 @@ def choose_partition(
         rivals = [peer for peer, claim in others.items() if claim == held]
         if not rivals or own < min(rivals) or len(taken) == partitions:
             return held
-    # In an order of our own: newcomers of the same moment seldom choose the same one.
+    # Each peer has its own order, so simultaneous joiners rarely choose the same partition.
     order = sorted(range(partitions), key=lambda number: _hash(own, number))
     return min(order, key=lambda number: taken[number])
 

@@ -153,7 +153,7 @@ def decode_prefix_untrusted(raw: bytes | bytearray | memoryview, limits: Limits)
 def decode_header_untrusted(
     raw: bytes | bytearray | memoryview, prefix: Prefix, limits: Limits
 ) -> Header:
-    """Decode a header and check that its tensors add up to the announced body. Raises RemoteProtocolError only."""
+    """Decode a header, checking its tensors against the body length. Raises RemoteProtocolError only."""
     data = unpack_untrusted(raw)
     if not isinstance(data, dict) or data.keys() != {"m", "t"} or not isinstance(data["t"], list):
         raise RemoteProtocolError("a frame header is a map of m and t")
@@ -203,7 +203,7 @@ def _count_untrusted(raw: bytes, values_max: int) -> None:
     Each iteration skips one value, so `values_max` also bounds the time. Validation is left to the
     decoder.
     """
-    known = 1  # values passed, and those that the containers passed so far say are to come
+    known = 1  # values skipped so far, plus those that their containers have declared
     passed = 0
     offset = 0
     try:

@@ -241,7 +241,7 @@ class Lifecycle:
 
     @property
     def alone_since_s(self) -> float | None:
-        """When the last peer was lost, on the clock of the events; None while there is a peer."""
+        """Since when the node has had no peer, on the clock of the events; None if it has one."""
         return None if self._peers else self._lonely_since_s
 
     def handle(self, event: Event) -> list[Effect]:
@@ -255,7 +255,7 @@ class Lifecycle:
             case Joined(now_s, reason):
                 self._joined = event
                 effects = self._step(event, reason)
-                # What we held before is still held: do not wait for a second report of it.
+                # We still hold our state, so do not wait for a second Synced.
                 if self._synced and self._state is LifecycleState.SYNCING:
                     effects += self._step(Synced(now_s, self._synced.reason), self._synced.reason)
                 return effects
@@ -270,9 +270,7 @@ class Lifecycle:
             case Paused(_, reason):
                 return self._step(event, reason)
             case Resumed(now_s, reason):
-                if (
-                    self._state is LifecycleState.PAUSED
-                ):  # reported all the time, also to a node that was not
+                if self._state is LifecycleState.PAUSED:  # also sent repeatedly when not paused
                     self._lonely_since_s = now_s
                 effects = self._step(event, reason)
                 if effects and self._joined is not None:
@@ -303,7 +301,7 @@ class Lifecycle:
         if event.count < 0:
             raise LocalProtocolError(f"a node cannot have {event.count} peers")
         if event.count or self._peers:
-            # The wait starts when the last peer goes, not when the first count of zero is late.
+            # The isolation timer starts at the first count of zero after the last peer is lost.
             self._lonely_since_s = event.now_s
         self._peers = event.count
         if event.count:

@@ -81,7 +81,7 @@ class NoticePoll:
         """Return the time left after a notice that just arrived, capped at what the cloud guarantees."""
         promised_s = _TIME_LEFT_S[self._cloud]
         if self._ends_unix_s is None or self._ends_unix_s <= now_unix_s:
-            return promised_s  # it does not say when, or by another clock than ours
+            return promised_s  # no time was given, or the clocks disagree
         return min(promised_s, self._ends_unix_s - now_unix_s)
 
     def answered_untrusted(self, status: int, body: bytes) -> str | None:
@@ -94,7 +94,7 @@ class NoticePoll:
             if status == 404:
                 return None
             if status == 401:
-                self._known = ""  # the token is over: another one is asked for
+                self._known = ""  # the token has expired: request a new one
         if status != 200:
             raise NoticeError(f"the metadata server answered with status {status}")
         if len(body) > ANSWER_BYTES_MAX:

@@ -60,11 +60,11 @@ class Stream(Protocol):
         ...
 
     async def receive_some(self, bytes_max: int) -> bytes:
-        """Return 1 to `bytes_max` bytes, or b"" once the peer has finished. Raises StreamClosedError on a reset."""
+        """Return 1 to `bytes_max` bytes, or b"" at end of stream. Raises StreamClosedError on a reset."""
         ...
 
     async def receive_into(self, buffer: memoryview) -> None:
-        """Fill the whole buffer in place, no second copy. Raises StreamClosedError when the stream ends first."""
+        """Fill the whole buffer in place. Raises StreamClosedError if the stream ends first."""
         ...
 
     def readable(self) -> bool:
@@ -122,7 +122,7 @@ class Host(Protocol):
     async def publish(self, topic: str, data: bytes) -> None: ...
 
     def subscribe(self, topic: str) -> AbstractAsyncContextManager[AsyncIterator[Notice]]:
-        """Receive what other peers publish on a topic. The buffer is bounded: slow readers lose the oldest."""
+        """Subscribe to a topic. The buffer is bounded, so a slow reader loses the oldest notices."""
         ...
 
 

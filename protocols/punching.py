@@ -80,7 +80,7 @@ def addresses_at(seen: str, ports: Ports) -> tuple[str, ...]:
     host = host_of(seen)
     if host is None:
         return ()
-    # Of a connection by QUIC the port is seen that the router has opened for it.
+    # A QUIC connection reveals the port that the NAT has mapped for it.
     quic = port_of(seen) if "/quic-v1" in seen and ports.quic else ports.quic
     where = f"/ip{host.version}/{host}"
     return (

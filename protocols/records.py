@@ -35,7 +35,7 @@ KEY_CHARACTERS_MAX: Final = 256
 LIFETIME_S_MAX: Final = 600.0
 """Bounds how long a dead peer stays listed, whatever lifetime it requested."""
 HORIZON_S: Final = LIFETIME_S_MAX + 10.0
-"""The furthest expiry that is accepted. The margin lets `Author` push a statement just past its predecessor."""
+"""The latest accepted expiry. The margin lets `Author` outlast a statement's predecessor."""
 SKEW_S_MAX: Final = 3.0
 """The tolerated clock skew, as in hivemind's DHT. More shows in `status`, and records are refused."""
 _CONTEXT: Final = "murmura/directory/1"
@@ -102,10 +102,10 @@ def run_key(run: RunID, topic: str) -> str:
 
 
 def key_digest(key: str) -> bytes:
-    """Return the 20 bytes that stand for a key in the DHT.
+    """Return a key's 20-byte DHT identifier.
 
-    SHA-1 because it is Kademlia's, and hivemind's, identifier. A signature stays safe with it: to move a record, an
-    attacker needs a second preimage, and keys are named by the protocol, not by the attacker.
+    SHA-1 is what Kademlia and hivemind use. It is safe here: moving a signed record would take a
+    second preimage, and the protocol, not the attacker, names the keys.
     """
     if not 0 < len(key) <= KEY_CHARACTERS_MAX:
         raise LocalProtocolError(
@@ -115,7 +115,7 @@ def key_digest(key: str) -> bytes:
 
 
 def seal(signer: Signer, digest: bytes, statement: Statement) -> bytes:
-    """Sign a statement for the key with this digest. Raises LocalProtocolError when readers would refuse it."""
+    """Sign a statement for this key digest. Raises LocalProtocolError if readers would refuse it."""
     if statement.owner != signer.peer_id:
         raise LocalProtocolError("a statement can only be sealed by its owner")
     if statement.value is not None and len(statement.value) > VALUE_BYTES_MAX:
@@ -184,7 +184,7 @@ class Author:
     def announce(
         self, key: str, value: bytes, *, now_s: float, lifetime_s: float
     ) -> tuple[Statement, bytes]:
-        """Return the statement and its sealed record. Raises LocalProtocolError on a value or lifetime out of bounds."""
+        """Return the statement and its record. Raises LocalProtocolError on a bad value size or lifetime."""
         if not 0.0 < lifetime_s <= LIFETIME_S_MAX:
             raise LocalProtocolError(
                 f"a record lives up to {LIFETIME_S_MAX:.0f} s, not {lifetime_s}"
@@ -203,9 +203,8 @@ class Author:
         self, key: str, value: bytes | None, now_s: float, *, expires_s: float
     ) -> tuple[Statement, bytes]:
         self._forget_unbelievable(now_s)
-        sequence = int(
-            now_s * 1000
-        )  # milliseconds, so that a restarted node goes on above what it said before
+        # In milliseconds, so that a restarted node continues above its earlier sequence numbers.
+        sequence = int(now_s * 1000)
         last = self._last.get(key)
         if last is not None:
             sequence = max(sequence, last.sequence + 1)

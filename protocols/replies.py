@@ -23,7 +23,7 @@ ErrorCode: TypeAlias = Literal[
     "step-passed",  # the step is committed already
     "step-ahead",  # this node has not reached that step yet
     "overtaken",  # a newer attempt or lease of the same microbatch has been seen
-    "diverged",  # the numbers are too large to go on with: nobody's fault
+    "diverged",  # the values are too large to continue; no peer is at fault
     "failed",  # this node's own fault
     "input-gone",  # the input is not where the caller says that it is
     "gradient-gone",  # nor is the gradient
@@ -47,7 +47,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Welcome:
-    """The answer to a Hello that is accepted. A refusal is an ErrorReply in an ERROR frame, then the stream closes."""
+    """Accepts a Hello. A refusal is an ErrorReply in an ERROR frame, after which the stream closes."""
 
     wire_version: Annotated[int, Range(0, 65535)] = WIRE_VERSION
     software: Annotated[str, Size(0, 64)] = SOFTWARE_VERSION

@@ -23,7 +23,7 @@ A key of its own would make earlier releases refuse the whole chain.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """Who may take part."""
+    """Access control: the peers that may take part."""
 
     allowlist: Peers | None = None
     """None leaves it to the run file."""

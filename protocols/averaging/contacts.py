@@ -1,7 +1,7 @@
 """The peers that may take part, and the rendezvous peer of each round (`place` in the code).
 
 The rendezvous peer collects the joins and forms the groups. It is the first live peer in an order that
-is hashed for each round, so the role rotates and nobody can choose it. It need not be ready for the
+is hashed for each round, so the role rotates and cannot be chosen. It need not be ready for the
 round itself, which would hold up the others.
 """
 

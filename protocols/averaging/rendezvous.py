@@ -225,7 +225,7 @@ class Rendezvous:
         key, version, _ = what
         del self._rendezvous[what]
         if len(meeting.joined) < 2:
-            # The meeting stays open to later peers, which may form a group with each other.
+            # The gathering stays open to later peers, which may form a group with each other.
             return [Send(peer, Alone(key, version)) for peer in meeting.joined]
         self._closed[what] = meeting.first_s
         if len(self._closed) > _CLOSED_MAX:

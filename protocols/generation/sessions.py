@@ -47,7 +47,7 @@ class Sessions(Generic[Cache]):
 
     def __init__(self, *, bytes_max: int, parameter_bytes: int) -> None:
         self.steps: frozenset[int] = frozenset()
-        """Whose parameters must be kept. Replaced, never modified, so other threads may read it."""
+        """Steps whose parameters are kept. Replaced, never modified, so other threads may read it."""
         self._bytes_max = bytes_max
         self._copies_max = max(_COPIES_MIN, bytes_max // max(1, parameter_bytes))
         self._open: dict[tuple[PeerID, int], Session[Cache]] = {}

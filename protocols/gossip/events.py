@@ -185,7 +185,7 @@ class AdoptModel:
 
 @dataclass(frozen=True, slots=True)
 class PushModel:
-    """Call `peer` with this message and this part of snapshot `push.sequence`; answer PushAnswered or PushFailed."""
+    """Send `peer` this message and part of snapshot `push.sequence`; answer PushAnswered or PushFailed."""
 
     call: int
     peer: PeerID

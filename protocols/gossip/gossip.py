@@ -380,7 +380,7 @@ class Gossip:
         job = self._job()
         if isinstance(job, TrainBatch):
             if now_s < self._train_at_s:
-                return []  # the pace that the run asks for: woken then
+                return []  # rate-limited by `batch_every_s`; a Tick follows
             self._train_at_s = now_s + self._spec.batch_every_s
         if job is None:
             return []

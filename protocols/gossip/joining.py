@@ -169,7 +169,7 @@ class Joiner:
             self._fetching = self._rng.choice(good)
             self.wake_at_s = math.inf  # the shell's deadline bounds it
             return [FetchModel(self._fetching, self._offers[self._fetching])]
-        if self._offers:  # they answer, and are as new as we are
+        if self._offers:  # they respond, but are as untrained as we are
             self.alone()
             return []
         return self._ask(now_s, neighbours)

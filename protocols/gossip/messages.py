@@ -26,11 +26,11 @@ PartIndex = Annotated[int, Range(0, PARTS_MAX - 1)]
 
 Verdict: TypeAlias = Literal[
     "taken",
-    "unknown",  # the directory has not named the sender to us (yet)
-    "no-neighbour",  # it has, but the graph as we see it has no such edge
-    "old",  # a model of the same or a later sequence was here before, or the sender is catching up
+    "unknown",  # we have not found the sender in the DHT (yet)
+    "no-neighbour",  # we have, but our graph has no such edge
+    "old",  # we already had this or a later sequence number, or the sender is catching up
     "non-finite",
-    "too-often",  # the sender replaces its models faster than anybody could use them
+    "too-often",  # the sender pushes faster than its models can be used
     "finished",  # we have trained all our batches
     "draining",
     "bad",  # another layout or part than the run's: the sender is to blame

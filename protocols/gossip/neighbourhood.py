@@ -141,7 +141,7 @@ class Neighbourhood:
         """Retry peers whose backoff has ended. Their next failure still counts as consecutive."""
         over = [out for out in self._out.values() if not out.on_trial and out.until_s <= now_s]
         for out in over:
-            out.on_trial = True  # remembered, so that the next time is longer
+            out.on_trial = True  # kept, so that the next backoff is longer
         if over:
             self._rewire(now_s)
 

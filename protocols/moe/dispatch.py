@@ -178,7 +178,7 @@ class Dispatch:
         status.failed += 1
         status.wrong += wrong
         if now_s < status.avoided_until_s and not wrong:
-            return  # calls that were under way together fail together, and count once
+            return  # concurrent calls fail together, and count once
         status.failures += WRONG_WEIGHT if wrong else 1
         pause_s = AVOIDED_FIRST_S * 2.0 ** min(status.failures - 1, 16)
         status.avoided_until_s = now_s + min(AVOIDED_MAX_S, pause_s)

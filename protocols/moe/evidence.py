@@ -63,9 +63,8 @@ class Memory:
     def seen(self, generation: int, host: PeerID) -> None:
         """Record a host that the DHT lists."""
         self.changes += next(reversed(self.hosts), None) != generation
-        self.hosts[generation] = self.hosts.pop(
-            generation, host
-        )  # who states another's generation comes later
+        # The first host seen keeps a generation: a node that copies it can only come later.
+        self.hosts[generation] = self.hosts.pop(generation, host)
         if len(self.hosts) > HOSTS_MAX:
             del self.hosts[next(iter(self.hosts))]
 
@@ -145,7 +144,7 @@ def _waits(
     Args:
       strangers: the untrusted offers.
     """
-    # A snapshot that was offered once is worth the longer wait: its keeper is down now, or does not give it.
+    # A snapshot that was offered justifies the longer wait: its keeper is down or fails to deliver.
     long = memory.failures or (best is None and memory.offered)
     if event.silent and missing_s < SILENT_S:
         return True
@@ -153,10 +152,10 @@ def _waits(
     unasked = membership.capacities.keys() - memory.up - membership.false_until_s.keys()
     if unasked and missing_s < wait_s:
         return True
-    # One that a lost probe has made seem down just now would be done without, though all others have had a minute.
+    # A node that only just seems down, perhaps from a lost probe, gets its full wait too.
     lately = any(event.now_s - membership.down.get(peer, event.now_s) < wait_s for peer in unasked)
     if lately and missing_s < SILENT_S:
         return True
-    # A stranger's may be genuine: then somebody else knows its signer, and adopts it. That may take as long as it takes us.
+    # An untrusted offer may be genuine. Give a node that knows its signer as long as we would need.
     newer = any(best is None or offer.age > best.age for offer in strangers)
     return newer and missing_s < (SILENT_S if best is None else UNSEEN_S)

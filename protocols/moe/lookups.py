@@ -80,7 +80,7 @@ class LookUps:
         """
         if self._under_way.get(prefix, math.inf) <= asked_s:
             del self._under_way[prefix]
-        # Answers overtake each other: one that is late must not hide that a later look has failed.
+        # Responses may be reordered: a late one must not hide the failure of a later lookup.
         failed_s = self._failed_s.get(prefix, -math.inf)
         if statements is None:
             self._failed_s[prefix] = max(asked_s, failed_s)

@@ -253,9 +253,8 @@ class Placement:
         effects: list[Effect] = []
         for uid, memory in self._memory.items():
             live, own = self._live_host_records(uid), self.own.get(uid)
-            for host_record in host_records.get(uid, ())[
-                :1
-            ]:  # those after it have been replaced, or say so
+            # Only the first record counts: the other hosts have been replaced.
+            for host_record in host_records.get(uid, ())[:1]:
                 if own is None or host_record < HostRecord(own.epoch, self.me):
                     memory.seen(host_record.epoch, host_record.peer)
             if live:
@@ -370,7 +369,7 @@ class Placement:
         uid, memory = event.uid, self._memory[event.uid]
         if self._busy[uid] == "take back":
             return self._own_found(event)
-        if memory.missing_since_s is None:  # somebody has it meanwhile
+        if memory.missing_since_s is None:  # it has found a host meanwhile
             del self._busy[uid]
             return ()
         choice = choose(event, memory, self.me, self.membership)
@@ -418,7 +417,7 @@ class Placement:
         memory.seen(generation, self.me)
         memory.epoch = generation
         memory.found()
-        # Spread out, so that a node's experts are not all copied in one moment; a new one soon.
+        # Stagger the snapshots of a node's experts, but take a new expert's first one soon.
         self.own[uid] = _Own(generation, now_s + self.snapshot_every_s * fraction(uid))
         return [self._announce()]
 
@@ -511,12 +510,12 @@ class Placement:
     def _last_snapshots(self, now_s: float) -> Sequence[Effect]:
         effects: list[Effect] = []
         for uid, own in self.own.items():
-            if own.moving or own.copying:  # one that is under way knows less than the last
+            if own.moving or own.copying:  # a snapshot in flight is older than the final one
                 continue
             if own.final and (own.safe or now_s < own.snapshot_due_s):
                 continue
             wanted = self._snapshot(uid, own)
-            own.final, own.safe = True, not wanted  # nobody is there to keep it
+            own.final, own.safe = True, not wanted  # no keeper is available
             own.snapshot_due_s = now_s + self.snapshot_every_s
             effects += wanted
         return effects
@@ -543,7 +542,7 @@ class Placement:
         else:
             self.membership.refused_s[to] = event.now_s
         if event.taken and changes(event.successor) == changes(event.epoch) + 1:
-            # Before the directory says so: we may be gone by then, and come back before it does.
+            # Do not wait for the DHT: we may exit and restart before it lists the successor.
             memory = self._memory[uid]
             memory.seen(event.successor, to)
             memory.epoch = max(memory.epoch, event.successor)

@@ -82,7 +82,7 @@ class Returning:
         """Restore the observed hosts and our former experts; see `Placement.restore`."""
         for uid, memory in memories.items():
             offer = offers.get(uid)
-            if offer is not None:  # it counted when it was taken, also if what was seen is lost
+            if offer is not None:  # trusted when stored, even if the observed hosts are lost
                 memory.seen(offer.epoch, offer.host)
             for host in seen.get(uid, ()):
                 memory.seen(host.epoch, host.host)

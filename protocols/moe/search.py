@@ -85,7 +85,7 @@ class BeamSearch:
                     if now_s < self.until_s:
                         unknown.append(prefix)
                     continue
-                inside = [u for u in children if u < len(scores[depth])]  # others are made up
+                inside = [u for u in children if u < len(scores[depth])]  # others are forged
                 alive += bool(inside)
                 below += [(score + scores[depth][u], (*place, u)) for u in inside]
             if unknown:

@@ -43,7 +43,7 @@ class Store:
         continues = kept is not None and (kept.host, kept.epoch) == (offer.host, offer.epoch)
         if not named and (host_records or not continues):
             return "overtaken"
-        # Named in another generation, older or newer: the expert may have begun anew.
+        # Any other listed generation is wanted, even an older one: it may be a reinitialization.
         newer = kept is None or not continues or offer.version > kept.version
         return "fetch" if newer else "old"
 

@@ -51,7 +51,7 @@ class ExpertUID:
 
     @property
     def prefixes(self) -> tuple[Prefix, ...]:
-        """Return the prefixes that list it, the shortest first. A grid of one dimension has only the layer itself."""
+        """Return the prefixes that list it, shortest first. A 1-D grid has only the layer itself."""
         shortest = 1 if len(self.place) > 1 else 0
         return tuple(
             Prefix(self.layer, self.place[:length]) for length in range(shortest, len(self.place))

@@ -119,7 +119,7 @@ class PrefixView:
         """
         before = self._known.get(prefix)
         if before is not None and (before.asked_s > asked_s or not whole):
-            return  # a look that began later has answered before
+            return  # a later lookup has already returned
         kept = {statement.peer: statement for statement in statements}
         children: dict[int, list[tuple[Stated, HostStatement]]] = {}
         for statement in kept.values():
@@ -226,7 +226,7 @@ class PrefixView:
             ]
         if not lines:
             return []
-        # A host that answers goes before one that does not, whatever generation that one states.
+        # A responsive host outranks an unresponsive one, whatever generation the latter claims.
         host_records = self.host_records(uid, now_s)
         rightful = (
             host_records[0].epoch if host_records else max(generation for generation, _ in lines)

@@ -47,7 +47,7 @@ class ByteTransformerSpec:
             raise SchemaError("link.stages", f"must be at most layers ({self.layers})")
         if self.width % self.heads:
             raise SchemaError("heads", f"must divide width ({self.width}), {self.heads} does not")
-        if self.width // self.heads % 2:  # rotary positions turn pairs of numbers
+        if self.width // self.heads % 2:  # rotary embeddings rotate pairs of elements
             raise SchemaError(
                 "heads", f"must leave an even width per head, not {self.width // self.heads}"
             )

@@ -31,7 +31,7 @@ from murmura.protocols.schema import (
 )
 
 RUN_BYTES_MAX: Final = 64 * 1024
-"""The canonical form of a run is a page of settings; peers refuse to accept more than this."""
+"""Peers refuse a larger canonical form. A normal one is about a page of settings."""
 DEFAULT_MODE: Final = "pipeline"
 
 TableT = TypeVar("TableT")
@@ -282,7 +282,7 @@ class UnknownRunError(RemoteProtocolError):
 
 
 def run_from_canonical_bytes_untrusted(raw: bytes, expected: RunID) -> RunSpec:
-    """Decode a run that a peer sent. Raises RemoteProtocolError when it is not the one asked for, and UnknownRunError."""
+    """Decode a peer's run. Raises RemoteProtocolError if it is not the one requested, or UnknownRunError."""
     if len(raw) > RUN_BYTES_MAX or hashlib.sha256(raw).digest() != expected:
         raise RemoteProtocolError(
             "these bytes are not the run that was asked for: their hash differs"

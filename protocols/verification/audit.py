@@ -205,7 +205,7 @@ class Audit:
 
     def _receive(self, now_s: float, peer: PeerID, message: Cast) -> Effects:
         place = self._places.get(message.place)
-        if place is None:  # it is over here, or has not been agreed on yet
+        if place is None:  # already forgotten here, or not agreed on yet
             if isinstance(message, Reveal):
                 self._early.pop(peer, None)
                 self._early[peer] = message
@@ -331,7 +331,7 @@ class Audit:
             return []
         place.settled.add(member)
         if event.outcome == "wrong":
-            # Even if it is accused already: that accuser may keep the false chunk from others.
+            # Accuse it even if another has: that accuser may withhold the wrong chunk from others.
             accusation = self._accuse(event.now_s, place, member, event.chunk)
             return [*accusation, *self._judge(event.now_s, place, member, guilty=True)]
         place.right.add(member)
@@ -353,7 +353,7 @@ class Audit:
         verdict = Verdict(place.name, member, said, guilty, word.signature)
         case = self._case(now_s, place, member)
         case.verdicts[place.own] = verdict
-        # When the others have decided it already, ours makes their evidence stronger: it has to convince peers that know more judges.
+        # If the case is decided, our vote strengthens the evidence for peers that know more judges.
         more = self._evidence(place, member) if case.guilty is guilty else []
         return [*self._say(now_s, place, verdict), *more, *self._decide(place, member)]
 
@@ -372,7 +372,7 @@ class Audit:
             return [Blame(members[sender], "sent an accusation against itself or a non-member")]
         said = place.reveal.words[accused].said
         if accusation.said != said:
-            return []  # the accused has signed two commitments: the secrets come with the proof
+            return []  # the accused signed two commitments; the reveals will prove it
         word = SignedStatement(digest(accusation.chunk), accusation.signature)
         if not is_signed(word, members[sender], self._run, charge_matter(said), self._verify):
             return [Blame(members[sender], "sent an unsigned accusation")]
@@ -414,7 +414,7 @@ class Audit:
             if case.decided or 2 * votes <= everybody:
                 continue
             if not guilty and not case.accusations:
-                continue  # the accusation is still on its way to us
+                continue  # the accusation is still in flight
             case.guilty = guilty
             return [*self._evidence(place, accused), *self._check_everybody()]
         return []
