@@ -1,4 +1,4 @@
-"""The daemon: composition root, transport and directory processes, control socket, command line."""
+"""The daemon: composition root, transport and DHT processes, control socket and CLI."""
 
 from murmura.protocols.earlier_names import redirect
 

@@ -1,6 +1,6 @@
-"""The world failed: what failed, why, and what a person can do next.
+"""Environment and user errors, each with what failed, why, and what to do next.
 
-Bugs are `LocalProtocolError`, a peer's misbehaviour is `RemoteProtocolError` (protocols.errors); these are the rest.
+Bugs raise `LocalProtocolError` and peer misbehaviour `RemoteProtocolError` (protocols.errors).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class ConfigError(NodeError):
 
 
 class IdentityTakenError(ConfigError):
-    """Another node, which started before this one, runs with the same identity."""
+    """An older node is running with the same identity."""
 
     def __init__(self, peer: object, path: object) -> None:
         super().__init__(
@@ -47,18 +47,18 @@ class IdentityTakenError(ConfigError):
 
 
 class PermissionRefusedError(NodeError):
-    """A file or folder cannot be used as it is: not writable, or open to others."""
+    """A file or directory has unsuitable permissions: not writable, or accessible to others."""
 
     exit_code = exit_codes.NO_PERMISSION
 
 
 class LostError(NodeError):
-    """This node has left, and not all that it held is on its disk."""
+    """This node has shut down without saving all of its state."""
 
     exit_code = exit_codes.LOST
 
     def __init__(self, lost: Mapping[str, str]) -> None:
-        """`lost` says of each part why."""
+        """`lost` maps each unsaved part to the reason."""
         part, reason = next(iter(lost.items()))
         more = f" and {len(lost) - 1} more" if len(lost) > 1 else ""
         super().__init__(
@@ -68,7 +68,7 @@ class LostError(NodeError):
 
 
 class BusyError(NodeError):
-    """Something we need is taken just now: a port, the state folder of another daemon."""
+    """A required resource is in use, such as a port or another daemon's state directory."""
 
     exit_code = exit_codes.TRY_AGAIN
     retryable = True
@@ -81,11 +81,11 @@ def file_error(
     *,
     missing: type[NodeError] = PermissionRefusedError,
 ) -> NodeError:
-    """Turn what the kernel said of a file into an error with the exit code that fits: out of something, or not allowed.
+    """Convert an OSError on a file into a NodeError for resource exhaustion or denied permission.
 
     Args:
-      sentence: what could not be done, e.g. "cannot write /x"; the reason is put behind it.
-      missing: what it is when there is no such file: for one that a person has named, a mistake in the settings.
+      sentence: the failed action, e.g. "cannot write /x". The reason is appended.
+      missing: the error for a missing file, e.g. a settings error if the user named the file.
     """
     reason = f"{sentence}: {error.strerror or error}"
     if error.errno in _OUT_OF:
@@ -103,7 +103,7 @@ _OUT_OF: Final = {
     errno.ENOMEM: "close other programs: this machine has no memory left",
     errno.EAGAIN: "close other programs: the process limit is reached",
 }
-"""What a restart may help against, once somebody has made room."""
+"""Exhausted resources, for which a restart may help once they are freed."""
 
 
 class NotRunningError(NodeError):

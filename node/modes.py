@@ -1,6 +1,6 @@
-"""The registry of modes: which ways of training this program knows. Nothing in it is ever loaded by a name from the network.
+"""The registry of training modes. Code is never loaded by a name received from the network.
 
-One line per mode. A program that brings a mode of its own calls `register` before it starts the command line.
+A program with a custom mode calls `register` before it starts the CLI.
 """
 
 from __future__ import annotations
@@ -25,18 +25,18 @@ MODES: Final[dict[str, ModeInfo]] = {
 
 
 def register(info: ModeInfo, table: type) -> None:
-    """Make a mode known, with the shape of its table in the run file."""
+    """Register a mode and the schema of its table in the run file."""
     register_table(info.name, table)
     MODES[info.name] = info
 
 
 def info_of(mode: str) -> ModeInfo:
-    """Return what is known of a mode. A run is never decoded with a mode that is not here."""
+    """Return a mode's metadata. A run with an unregistered mode is never decoded."""
     return MODES[mode]
 
 
 def build_mode(context: RunContext) -> Mode:
-    """Import the mode's code, which loads torch, and make its object. Takes seconds the first time."""
+    """Import the mode's code, which loads torch, and instantiate it. The first call takes seconds."""
     module, _, name = info_of(context.run.mode).build.partition(":")
     build = cast("Callable[[Any], Mode]", getattr(importlib.import_module(module), name))
     return build(context)

@@ -1,7 +1,7 @@
-"""What a node is made of: services, each supervised, each able to let go of its work.
+"""A node's services, each supervised and able to drain.
 
-A service that fails is started again with growing pauses, and says so in `status`; the others go on. Its own state
-must survive that: a service object lives as long as the node, `run` is called again.
+A failed service is restarted with backoff and reported in `status`, while the others keep running.
+Its state must survive that: the object lives as long as the node, and `run` is called again.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ log = logging.getLogger(__name__)
 
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30.0
-"""A service that keeps failing costs one attempt per half minute: visible, and no load."""
+"""A service that keeps failing is retried every 30 s, which is visible but cheap."""
 STEADY_S: Final = 60.0
-"""After this long without a failure the next one is treated as the first."""
+"""Time without a failure after which the backoff is reset."""
 
 
 class Service(Protocol):
@@ -40,11 +40,11 @@ class Service(Protocol):
         ...
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Work until cancelled. Called again after it raised. Must call `task_status.started` when it is up."""
+        """Work until cancelled; called again after a failure. Must call `task_status.started` when up."""
         ...
 
     async def drain(self, deadline_s: float) -> None:
-        """Take nothing new, finish or hand over what is held, withdraw announcements. Still running meanwhile."""
+        """Refuse new work, finish or hand over the rest, and withdraw announcements while running."""
         ...
 
     def status(self) -> dict[str, Any]:
@@ -54,15 +54,15 @@ class Service(Protocol):
 
 @runtime_checkable
 class Trains(Protocol):
-    """A service that trains says how it goes, whatever the mode, and can write the model."""
+    """A training service, which reports progress in any mode and can export the model."""
 
     def progress(self) -> Progress:
-        """O(1): strangers may ask."""
+        """Must be O(1), since non-members may request it."""
         ...
 
     @property
     def task_seconds(self) -> float:
-        """How long its threads have been at one task, 0 when at none."""
+        """How long its threads have spent on one task; 0 when idle."""
         ...
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -88,7 +88,7 @@ class Computes(Protocol):
 
 @dataclass(slots=True)
 class Supervised:
-    """A service and how it has been doing."""
+    """A service and its supervision state."""
 
     service: Service
     up: bool = False
@@ -106,7 +106,7 @@ class Supervised:
 
 
 class ServiceGroup:
-    """All services of a node. Backoff is jittered by `rng`, so that six nodes do not retry in step."""
+    """All services of a node. `rng` jitters the backoff, so that nodes do not retry in lockstep."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -166,7 +166,7 @@ class ServiceGroup:
 
 
 def backoff_s(failures: int, rng: random.Random) -> float:
-    """Seconds to wait after so many failures in a row: doubling, bounded, with up to half taken off at random."""
+    """Return the delay in seconds after consecutive failures: exponential, capped, up to 50% less."""
     full_s = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(failures - 1, 16))
     return full_s * rng.uniform(0.5, 1.0)
 

@@ -1,4 +1,4 @@
-"""Turn what an owner asks for into an amendment, and store the files that it names."""
+"""Turns an owner's request into an amendment, and stores the files that it names."""
 
 from __future__ import annotations
 

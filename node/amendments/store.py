@@ -45,8 +45,8 @@ class Store:
     """All methods block, and raise NodeError.
 
     Args:
-      folder: the run's.
-      original: the run as its file has it.
+      folder: the run's directory.
+      original: the run without amendments.
     """
 
     def __init__(self, folder: Path, original: RunSpec) -> None:
@@ -68,7 +68,7 @@ class Store:
         self._write(_NEXT, chain)
 
     def staged_text(self, sha256: str, *, own: bool) -> Path:
-        """Return where a text waits for its phase. `own`: it is made from this machine's files."""
+        """Return where a phase's text is staged. `own`: it is built from this machine's files."""
         return self.files / f"{sha256}.{OWN_TEXT if own else TEXT}"
 
     def checkpoint_folders(self) -> dict[str, Path]:

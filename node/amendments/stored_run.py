@@ -12,7 +12,7 @@ from murmura.protocols.run import RunSpec
 
 
 def stored_run(paths: Paths, run_id: RunID | None) -> RunSpec | None:
-    """Return the run with its amendments, model folder and own files, if it is here. Raises NodeError."""
+    """Return the stored run with its amendments, model directory and own files. Raises NodeError."""
     if run_id is None or not paths.kept_run(run_id).exists():
         return None
     folder = paths.run_dir(run_id)

@@ -1,4 +1,4 @@
-"""The command line: a thin client of the control socket, one file per command, imported when it is asked for."""
+"""The CLI: a thin client of the control socket, with one lazily imported module per command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node's state in its user's words. The state `serving` covers training, helping and more."""
+"""User-facing names for a node's state. The state `serving` covers training, helping and more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `[data]` table for a place, with what is read there and what is not as comments above it."""
+"""Generates the `[data]` table for a path, with comments on the files read and skipped."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from murmura.swarm.data.legacy.text import read_text
 
 T = TypeVar("T")
 LEFT_OUT_SHOWN: Final = 20
-"""Lines that still show the table on a screen; `--files` shows the rest."""
+"""Skipped files listed, so that the table still fits the screen. `--files` lists the rest."""
 _HINT: Final = "pass a file, directory or glob that contains text"
 
 
@@ -30,7 +30,7 @@ def _validated(shape: type[T], table: dict[str, Any]) -> T:
 
 
 def text_section(pattern: str, *, bytes_max: int | None) -> tuple[list[str], dict[str, Any]]:
-    """Return comments and table for files that are read as they are, byte by byte. Raises ConfigError."""
+    """Return the comments and table for files that are read as raw bytes. Raises ConfigError."""
     usual = TextSpec(pattern=pattern or ".", sha256="0" * 64).bytes_max
     limit = usual if bytes_max is None else bytes_max
     try:
@@ -44,7 +44,7 @@ def text_section(pattern: str, *, bytes_max: int | None) -> tuple[list[str], dic
 
 
 def is_plain(pattern: str, *, bytes_max: int | None) -> bool:
-    """Tell whether files are their own text, byte by byte: then they are named as they always were, in runs of before, too."""
+    """Return whether the files' text equals their raw bytes, so they keep the original data kind."""
     limit = TextSpec(pattern=pattern or ".", sha256="0" * 64).bytes_max
     limit = limit if bytes_max is None else bytes_max
     try:
@@ -57,10 +57,10 @@ def is_plain(pattern: str, *, bytes_max: int | None) -> bool:
 def documents_section(
     pattern: str, *, bytes_max: int | None, encoding: str, column: str, every_file: bool
 ) -> tuple[list[str], dict[str, Any]]:
-    """Return comments and table for files whose text is read, whatever they are. Raises ConfigError.
+    """Return the comments and table for files whose text is extracted. Raises ConfigError.
 
     Args:
-      every_file: name also those that are read, so that two people can compare what they have.
+      every_file: also list the files that are read, so that two users can compare their data.
     """
     table: dict[str, Any] = {"kind": "documents", "pattern": pattern or "."}
     chosen = {"bytes_max": bytes_max, "encoding": encoding, "column": column}

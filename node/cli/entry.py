@@ -145,7 +145,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def show_error(error: NodeError, *, as_json: bool) -> None:
-    """Say on stderr what failed, why, and what to do next; with --json, the same as an object on stdout."""
+    """Print the error and its hint on stderr; with --json, as an object on stdout."""
     click.echo(f"murmura: {shown_lines(error.reason)}", err=True)
     if error.hint:
         click.echo(f"  {shown_lines(error.hint)}", err=True)

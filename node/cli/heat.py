@@ -1,4 +1,4 @@
-"""How much each expert is used, as shades of its place on the grid."""
+"""A heat map of expert usage on the expert grid."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _SHADES: Final = " ░▒▓█"
 
 
 def heat_lines(section: Mapping[str, Any]) -> Sequence[str]:
-    """Return each layer's grid: the darker, the more rows; `!` where nobody hosts the expert.
+    """Return each layer's grid. Darker means more rows, and `!` marks an expert without a host.
 
     The last coordinate runs to the right, all others downwards.
     """

@@ -1,4 +1,4 @@
-"""What several commands share: which node is meant, and how answers are printed."""
+"""Options that several commands share: node selection and output format."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ def dataset_options(function: F) -> F:
 
 
 def print_json(data: Any) -> None:
-    """Print one JSON object, indented for people, with keys in their own order."""
+    """Print one indented JSON object, preserving the key order."""
     click.echo(json.dumps(data, indent=2))
 
 

@@ -1,4 +1,4 @@
-"""The status as a person reads it: one screen, most important first. Colour only on a terminal."""
+"""Renders the status on one screen, most important first. Uses colour only on a terminal."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ _SHOWN: Final = {
     "directory": ("state", "dht_peers", "records_stored"),
     "checkpoints": ("newest", "age_seconds", "count", "size_bytes", "problem"),
 }
-"""Of these services, and of modes by what they say of themselves, what a person looks for; --json has everything."""
+"""The keys shown for each service; modes declare their own. --json has everything."""
 
 
 def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterator[str]:
-    """Yield the lines of `murmura status`: is it training, how good is it, who is here; then what is wrong.
+    """Yield the lines of `murmura status`: progress, model quality, members, then problems.
 
     Names come from run files and peers.
 
     Args:
-      everything: what only those need who look for a fault: ids, services, resources, addresses.
+      everything: add debugging details: IDs, services, resources and addresses.
     """
     report = shown_all({**report, "unhealthy_reasons": problems_of(report)})
     node, run, network = report["node"], report["run"], report["network"]
@@ -106,7 +106,7 @@ def _suspect(row: Mapping[str, Any], names: Mapping[str, str]) -> str:
 
 
 def section_of(report: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return what the run's mode says of itself; empty before it has begun."""
+    """Return the mode's section of the status; empty before the mode has started."""
     found: Mapping[str, Any] = report["services"].get(report["run"]["mode"], {})
     return found
 
@@ -140,7 +140,7 @@ def _reason(report: Mapping[str, Any]) -> str:
 
 
 def who_is_here(report: Mapping[str, Any]) -> Iterator[str]:
-    """Yield who takes part, this node first: by the names that people gave them, else by the end of their ids."""
+    """Yield the members by display name or ID suffix, this node first."""
     node, network = report["node"], report["network"]
     yield f"{node.get('name') or 'this node'}"
     if alone := network.get("alone_since"):
@@ -224,7 +224,7 @@ def _loss(section: Mapping[str, Any]) -> str | None:
 
 
 def start_table(start: dict[str, Any]) -> str:
-    """Return what goes into the run file of a run that begins from this checkpoint."""
+    """Return the run file table that starts a run from this checkpoint."""
     return (
         f'\n[start]\nrun = "{start["run"]}"\nstep = {start["step"]}\nsha256 = "{start["sha256"]}"'
     )

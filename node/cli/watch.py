@@ -1,7 +1,7 @@
-"""`murmura status --watch`: one live screen, with the mode's own picture of the swarm. Names of peers are never markup.
+"""`murmura status --watch`: a live screen with the mode's view of the swarm.
 
-It asks every second. A daemon that dies leaves its last picture, with since when it is gone; one that comes back is
-taken up again. rich draws anew at each turn, so a window that changes its size is right a second later.
+It polls every second. If the daemon dies, the last view stays, with the downtime, until it returns.
+rich redraws on each poll, which also handles resizes. Peer names are never treated as markup.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from murmura.protocols.shown import counted, duration, shown_all
 
 TURN_S: Final = 1.0
 SEEN_MAX: Final = 600
-"""Turns that the curves go back."""
+"""The number of polls that the curves cover."""
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 _ROWS_MAX: Final = 12
 _RUN_RATE: Final = "run_samples_per_second"
@@ -40,7 +40,7 @@ Draw = Callable[[Mapping[str, Any], Mapping[str, Any]], RenderableType]
 
 
 class Watched:
-    """What has been seen of one node so far; `screen` draws it. No IO."""
+    """The observations of one node so far, which `screen` renders. No I/O."""
 
     def __init__(self) -> None:
         self.report: dict[str, Any] | None = None
@@ -52,7 +52,7 @@ class Watched:
         self._rate_name = ""
 
     def saw(self, report: dict[str, Any]) -> None:
-        """Take an answer."""
+        """Record a status response."""
         self.report, self.gone = shown_all(report), ""
         section, history = self._section(), report.get("history")
         has_run_rate = history is not None and any(history.get(_RUN_RATE, ()))
@@ -67,12 +67,12 @@ class Watched:
             seen.extend(v for v in values if isinstance(v, int | float) and math.isfinite(v))
 
     def missed(self, reason: str, now_s: float) -> None:
-        """Take it that the node did not answer."""
+        """Record that the node did not respond."""
         self._gone_s = self._gone_s if self.gone else now_s
         self.gone = reason
 
     def screen(self, width: int, now_s: float) -> RenderableType:
-        """Return the picture for a window of this width."""
+        """Render the view for a window of this width."""
         parts: list[RenderableType] = []
         if self.gone:
             since = duration(now_s - self._gone_s)
@@ -134,7 +134,7 @@ def watch(ask: Ask, console: Console | None = None) -> int:
 
 
 def sparkline(values: Sequence[float], width: int) -> str:
-    """Return all values as at most `width` bars, scaled between their own least and greatest."""
+    """Return the values as at most `width` bars, scaled between their minimum and maximum."""
     values = list(values)  # a deque cannot be sliced
     if len(values) > width:
         ends = [round(index * len(values) / width) for index in range(width + 1)]
@@ -289,7 +289,7 @@ _MAPS: Final[dict[str | None, Draw]] = {
 
 
 def _peer(peer: str, report: Mapping[str, Any]) -> Text:
-    """Return the name that somebody gave the machine, else the end of its id; our own in bold."""
+    """Return a peer's display name or ID suffix; our own in bold."""
     name = (report["network"].get("names") or {}).get(peer) or peer[-8:]
     own = peer == report["node"]["peer_id"]
     return Text(f"{name} (here)", "bold") if own else Text(name)

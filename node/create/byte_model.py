@@ -1,7 +1,7 @@
-"""A run file for somebody's own text: complete, with comments, and of a size that one machine gets somewhere with.
+"""Generates a complete, commented run file for a user's text, with a model sized for one machine.
 
-It trains in mode `collective`: one machine alone goes on, and each further one takes a share of the work. The numbers follow from
-the length of the text and the cores alone, so that the same command gives the same run.
+The mode is `collective`: one machine can train alone, and others share the work. The settings
+depend only on the text length and the core count, so the same command gives the same run.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ from murmura.node.create.own_data import OwnData
 from murmura.protocols.shown import duration, shown
 
 PASSES: Final = 20
-"""Over the text: after that a small model only learns it by heart."""
+"""Passes over the text, after which a small model only memorizes it."""
 MUON_PASSES: Final = 10
 """Muon overfits sooner: on 150 kB of text, 10 passes end at a loss of 1.553 and 20 at 1.566."""
 READ_PER_NUMBER: Final = 10
-"""Letters that a model has to read for each of its numbers, or a smaller one learns more in the same time; half of what
-large models are given (arXiv:2203.15556)."""
+"""Training tokens (bytes) per parameter, below which a smaller model learns more in the same time.
+This is half the ratio used for large models (arXiv:2203.15556).
+"""
 STEPS_MIN: Final = 300
 BATCH: Final = 16
 _SMALL_MODEL: Final = 500_000
@@ -74,7 +75,7 @@ def _tokens_for(size: Size, text_bytes: int, cores: int, length: Length) -> int:
 
 
 def size_for(text_bytes: int, cores: int, length: Length = AUTOMATIC) -> Size:
-    """Return the largest model that has no more numbers than the text has letters, and reads enough of it in the time."""
+    """Return the largest model with at most one parameter per text byte and enough training tokens."""
     fitting = [
         size
         for size in SIZES
@@ -105,8 +106,8 @@ def new_run(
 
     Args:
       data: the `[data]` table.
-      comments: what was read, and what was not.
-      text_bytes: how much of it there is.
+      comments: the report on files read and skipped.
+      text_bytes: the size of the text.
     """
     size = size_for(text_bytes, cores, length)
     tokens = _tokens_for(size, text_bytes, cores, length)
@@ -197,7 +198,7 @@ _MODES: Final = {
 def head_of(
     name: str, data: Mapping[str, Any], comments: Sequence[str], *, mode: str = "collective"
 ) -> str:
-    """Return what such a file begins with: name, mode and `[data]`."""
+    """Return the start of the run file: name, mode and `[data]`."""
     above = "".join(f"# {line}\n" for line in comments)
     return f"""\
 # Settings shared by all peers; their hash is the run ID. See `murmura help run-file` for the keys.
@@ -219,13 +220,13 @@ def _table(name: str, table: Mapping[str, Any]) -> str:
 
 
 def name_of(place: str) -> str:
-    """Return a name for a run on the text at this place."""
+    """Derive a run name from the text's path."""
     words = re.sub(r"[*?\[\]{}]+", " ", place.rstrip("/").rpartition("/")[2])
     return (shown(words).partition(".")[0].strip() or "my text")[:64]
 
 
 def toml(value: Any) -> str:
-    """Write a value as a TOML file has it."""
+    """Format a value as TOML."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, list | tuple):

@@ -1,4 +1,4 @@
-"""A run file for a model folder and somebody's own text: complete, with comments, and as long as the two are good for."""
+"""Generates a complete, commented run file of suitable length for a model directory and a text."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from murmura.protocols.run.training import Goal
 from murmura.swarm.models.footprint import trained_parameters, whole
 
 TUNING_PASSES: Final = 3
-"""Over the text, for a model that can write already: after that it learns the text by heart."""
+"""Passes over the text for a pretrained model, after which it memorizes the text."""
 FACT_PASSES: Final = 20
-"""Facts have to be learned by heart, whatever time that takes."""
+"""Facts must be memorized, however long that takes."""
 BATCH: Final = 8
 STEPS_MIN: Final = 60
 _SHORT_RUN_SAMPLES: Final = 2000
@@ -74,9 +74,9 @@ def new_tuned_run(
 
     Args:
       data, comments, text_bytes, cores: as for `node.create.byte_model.new_run`.
-      has_weights: the model goes on learning; else it begins anew.
-      stages: of a pipeline; 0: each machine has the whole model.
-      sequences, tokens: of the training data; 0 estimates them from `text_bytes`.
+      has_weights: fine-tune the model; otherwise train it from scratch.
+      stages: the number of pipeline stages; 0 gives each machine the whole model.
+      sequences, tokens: the training data's size; 0 estimates them from `text_bytes`.
       layers, weights_sha256: the keys of `[pipeline]`, if known.
     """
     tokens = tokens or max(1, text_bytes // _BYTES_PER_TOKEN)

@@ -1,4 +1,4 @@
-"""How long a new run is."""
+"""Chooses the length of a new run."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 FLOPS_PER_CORE: Final = 2e10
-"""What training gets out of a core of a usual machine, in float32; measured from 1.2e10 to 6e10."""
+"""Typical float32 training throughput per core; measured from 1.2e10 to 6e10."""
 HOURS: Final = 2.0
 """The default limit on the time that one such machine needs."""
 
@@ -31,7 +31,7 @@ class Length:
         )
 
     def key(self, tokens: int, per_pass: int) -> str:
-        """Return the line of the run file for a run of so many tokens."""
+        """Return the run file line for a run of this many tokens."""
         if self.passes or not (self.tokens or tokens % per_pass):
             return f"passes = {self.passes or tokens // per_pass}"
         return f"tokens = {tokens}"

@@ -8,10 +8,10 @@ from typing import Final
 
 _USUAL_MEMBERS: Final = 3
 _MOMENTUM: Final = 0.8
-"""Of a large group that trains from scratch. Measured only for three members."""
+"""For a large group that trains from scratch. Measured only with three members."""
 _TUNING_RATE_MAX: Final = 1.5
-"""A mean shrinks N unrelated updates by the root of N, which the outer rate of a fine-tuning run makes
-up for. At 2, whatever all members learn alike would oscillate.
+"""Averaging shrinks N unrelated updates by sqrt(N), which a fine-tuning run's outer learning rate
+compensates for. At 2, the updates that all members share would oscillate.
 """
 _ROUNDS: Final = 120
 _LOCAL_STEPS_MIN: Final = 4

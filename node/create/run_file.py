@@ -78,12 +78,12 @@ class Choices:
     messages_column: str = ""
     own: OwnData | None = None
     upload: float = 0.0
-    """Of each member, in bytes per second."""
+    """Upload bandwidth per member, in bytes per second."""
     teach: Goal | None = None
     lr: float = 0.0
     batch: int = 0
     members: int = 0
-    """Of a run on shared data."""
+    """The member count, for a run on shared data."""
 
     @property
     def overrides(self) -> Overrides:

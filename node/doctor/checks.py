@@ -1,4 +1,4 @@
-"""Look for what could keep a node on this machine from working: everything at once, not the first thing only."""
+"""Checks for anything that could keep a node from working here, and reports all problems at once."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.meminfo import meminfo_bytes
 
 DESCRIPTORS_MIN: Final = 2048
-"""768 streams of peers, as many towards p2pd, and room."""
+"""768 peer streams, as many to p2pd, and headroom."""
 MEMORY_MIN_BYTES: Final = 1 << 30
 """An idle node takes about a third of it; training the smallest useful stage the rest."""
 DISK_FREE_MIN_BYTES: Final = 1 << 30
@@ -52,7 +52,7 @@ _WRITTEN_BYTES: Final = 1 << 20
 
 
 def examine(effective: Effective) -> Iterator[Finding]:
-    """Yield one finding per check. Starts nothing; makes the node's folders, as `murmura run` would."""
+    """Yield one finding per check. Starts nothing, but creates the directories like `murmura run`."""
     config, paths = effective.config, effective.paths
     yield _try("folders", lambda: f"state in {paths.state_dir}", paths.prepare)
     yield _try("disk", lambda: "writable", lambda: _write_something(paths.state_dir))
@@ -129,7 +129,7 @@ def _run(membership: Membership, config: NodeConfig) -> str:
 
 
 def _of_run(spec: RunSpec | None, config: NodeConfig) -> Iterator[Finding]:
-    """Forecast what the run takes of this machine's memory, and look for its text."""
+    """Forecast the run's memory use on this machine, and look for its text."""
     if spec is None:
         yield Finding("data", True, "not known before the run is fetched")
         return
@@ -141,7 +141,7 @@ def _of_run(spec: RunSpec | None, config: NodeConfig) -> Iterator[Finding]:
 def _peers(
     config: NodeConfig, membership: Membership | None, status: dict[str, Any] | None
 ) -> Iterator[Finding]:
-    """Dial those of the invite and those remembered, then ask one that answers, or one that the node is connected to."""
+    """Dial the invite's and the remembered peers, then query a responding or connected one."""
     answering = connected_addresses(status) if status is not None else []
     if membership is not None:
         for address, finding in dials(
@@ -155,7 +155,7 @@ def _peers(
 
 
 def _versions() -> Finding:
-    """Name the versions that matter, and miss what is not installed."""
+    """Report the relevant versions and any missing packages."""
     found, missing = [f"murmura {SOFTWARE_VERSION}"], []
     for name in _PACKAGES:
         try:
@@ -173,7 +173,7 @@ def _versions() -> Finding:
 
 
 def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
-    """Compare the room on the disk with what checkpoints will take: of each part one more than are kept, while writing."""
+    """Compare free disk space with the checkpoints' needs: those kept, plus one being written."""
     free = shutil.disk_usage(paths.state_dir).free
     largest = max((part.memory_bytes for part in forecasts(spec)), default=0) if spec else 0
     wanted = max(DISK_FREE_MIN_BYTES, (config.checkpoints_kept + 1) * largest)
@@ -186,7 +186,7 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
 
 
 def _network(listen: Sequence[str]) -> Finding:
-    """Ask the kernel for a way out; no packet is sent."""
+    """Ask the kernel for an outbound route, without sending a packet."""
     if all(address.startswith(("/ip4/127.", "/ip6/::1/")) for address in listen):
         return Finding("network", True, "this machine only")
     problem = ""
@@ -202,7 +202,7 @@ def _network(listen: Sequence[str]) -> Finding:
 
 
 def _write_something(folder: Path) -> None:
-    """Write as much as an identity and a run need, and take it away again."""
+    """Write and delete as much data as an identity and a run need."""
     path = folder / ".doctor"
     try:
         write_atomically(path, bytes(_WRITTEN_BYTES))

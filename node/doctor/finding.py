@@ -1,4 +1,4 @@
-"""What `murmura doctor` says of one thing that it looked at."""
+"""The result type of `murmura doctor`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing looked at."""
+    """The result of one check."""
 
     name: str
     ok: bool

@@ -1,4 +1,4 @@
-"""Whether others can get to the node that runs here, and what its owner can do about it."""
+"""Checks whether peers can reach the local node, and suggests how to fix it if not."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from murmura.protocols.reach import NO_WAY_IN
 
 
 def from_outside(status: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield what members say about it, or, while there is none, what the node's own addresses say."""
+    """Yield findings from members' dial-backs or, without members, from the node's addresses."""
     network, addresses = status["network"], status["node"]["addresses"]
     way, relays = network.get("reachable"), network.get("reachable_through")
     if network.get("no_way_in"):
@@ -28,14 +28,14 @@ def from_outside(status: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def only_at_home(addresses: Iterable[str]) -> bool:
-    """Whether these addresses lead to a private network and not beyond. Those of loopback are meant for one machine."""
+    """Return whether these addresses reach only a private network. Loopback means one machine."""
     hosts = [host_of(address) for address in addresses]
     elsewhere = any(host is None or not host.is_loopback for host in hosts)
     return elsewhere and not any(map(is_public, addresses))
 
 
 def what_to_do(addresses: Iterable[str]) -> str:
-    """Say how a node behind a router is opened to others."""
+    """Explain how to make a node behind a router reachable."""
     parts = [address.split("/") for address in addresses]
     port = next((part[4] for part in parts if len(part) > 4 and part[3] == "tcp"), "")
     return (

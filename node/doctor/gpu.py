@@ -1,4 +1,4 @@
-"""Which GPUs are here, and whether torch was installed for them. Loads no torch: that takes seconds."""
+"""Detects GPUs and whether the installed torch supports them, without the slow torch import."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ HINT: Final = "install a driver and a PyTorch build that support this GPU (see p
 
 
 def find_gpus(driver: Path = _DRIVER, torch_version: str | None = None) -> Finding:
-    """Name what NVIDIA's driver finds. None of it keeps a node from working.
+    """Report the GPUs that NVIDIA's driver finds. No finding here keeps a node from working.
 
     Args:
-      torch_version: the text of torch's `version.py`; None reads that of the torch that is installed.
+      torch_version: the text of torch's `version.py`; None reads the installed torch's.
     """
     found = [name for path in sorted(driver.glob("*/information")) if (name := _model(path))]
     if not found:

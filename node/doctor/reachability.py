@@ -1,7 +1,7 @@
-"""The part of `murmura doctor` that asks: the node that runs here, and peers, a second time and on a new connection.
+"""The network checks of `murmura doctor`: query the local node, and peers over a new connection.
 
-A peer that the daemon is connected to may still be one that nobody else can reach: one connection says little about the
-address. Asking strangers to dial this node back is not done here.
+An existing connection does not prove that others can reach a peer's address. This module does not
+ask non-members to dial this node back.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from murmura.node.light.ask import status_of
 from murmura.protocols.replies import SOFTWARE_VERSION
 
 PEERS_ASKED_MAX: Final = 3
-"""Each may take 20 s when it does not answer; one that answers is enough."""
+"""Each unresponsive peer may take 20 s. One response is enough."""
 _DIAL_S: Final = 3.0
 
 
 def running_node(paths: Paths) -> dict[str, Any] | None:
-    """Return the status of the node that runs here, or None when there is none."""
+    """Return the local node's status, or None if it is not running."""
     try:
         with open_control(paths) as client:
             status: dict[str, Any] = client.call("status")
@@ -34,7 +34,7 @@ def running_node(paths: Paths) -> dict[str, Any] | None:
 
 
 def of_running(status: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield what the node that runs here says is wrong with it, all at once."""
+    """Yield all problems that the local node reports."""
     pid = status["node"]["pid"]
     yield Finding("daemon", True, f"process {pid} answers: {status['life']['state']}")
     for reason in status["unhealthy_reasons"]:
@@ -52,7 +52,7 @@ def connected_addresses(status: Mapping[str, Any]) -> list[str]:
 
 
 def dials(addresses: list[str]) -> Iterator[tuple[str, Finding]]:
-    """Try a TCP connection to each address that has one; who answers there is told by `second_time`."""
+    """Try connecting to each TCP address. `second_time` verifies which peer is there."""
     for address in addresses:
         parts = address.split("/")
         if parts[1] not in ("ip4", "ip6", "dns", "dns4", "dns6") or parts[3] != "tcp":
@@ -69,7 +69,7 @@ def dials(addresses: list[str]) -> Iterator[tuple[str, Finding]]:
 def second_time(
     addresses: list[str], *, invite: str | None, compare_clock: bool
 ) -> Iterator[Finding]:
-    """Ask peers for their status on a connection of its own, until one answers; compare version and clock with it."""
+    """Query peers over new connections until one responds, then compare version and clock."""
     problem = ""
     for address in addresses[:PEERS_ASKED_MAX]:
         try:

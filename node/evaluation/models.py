@@ -44,7 +44,7 @@ def run_of(export: Path, paths: Paths) -> RunSpec | None:
 
 
 def base_of(export: Path, model: Model, run: RunSpec | None) -> Path | None:
-    """Return the folder of the model before tuning, if this machine has it."""
+    """Return the base model's directory, if this machine has it."""
     if isinstance(model, TokenTextModel) and (export / ADAPTER_CONFIG).is_file():
         return model.folder
     if run is not None and isinstance(run.model, HuggingFaceSpec):
@@ -82,7 +82,7 @@ def with_chat_format(model: TokenTextModel, *, trusted: bool) -> TokenTextModel:
 
 
 def tokenizing_of(model: Model, run: RunSpec | None) -> Tokenizing:
-    """Documents are cut as in the run, so that its pieces are recognized. Raises DataError."""
+    """Documents are split as in the run, so that its pieces are recognized. Raises DataError."""
     if isinstance(model, TextModel):
         size = model.context
         return Tokenizing(

@@ -1,4 +1,4 @@
-"""The result of `murmura eval` as a person reads it. Questions and answers are untrusted text."""
+"""Renders the result of `murmura eval`. Questions and answers are untrusted text."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ LABELS: Final = {
 }
 """The splits. The last two are a dataset's own, if the model's run is unknown."""
 _MISSED_MAX: Final = 10
-"""Of each split."""
+"""Missed rows shown per split."""
 _CHARACTERS_MAX: Final = 200
 _LONG_WORDS: Final = 30
 
 
 def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the missed rows, then the scores, which so stay on the screen."""
+    """Yield the missed rows, then the scores, so that the scores stay on the screen."""
     for split in result["answers"]:
         yield from _missed([r for r in result["rows"] if r["split"] == split and not r["right"]])
     table = [("", "before tuning", "after tuning" if result["run"] else "")]

@@ -1,4 +1,4 @@
-"""Read the rows to evaluate, and tell the taught ones from the held-out ones."""
+"""Reads the rows to evaluate, and separates the training rows from the held-out ones."""
 
 from __future__ import annotations
 
@@ -47,8 +47,9 @@ def run_rows(run: RunSpec, place: str, folder: Path | None) -> Rows:
     """Return a run's data, split as in training. Raises DataError.
 
     Args:
-      place: where its files are, if not where the run says.
-      folder: the run's. If the files are gone or have changed, its token cache serves, without lines.
+      place: overrides the run's data location.
+      folder: the run's directory. If the files are missing or changed, its token cache is used,
+        without line numbers.
     """
     if not isinstance(run.data, ExamplesSpec | OwnDataSpec):
         raise DataError(f"the run's data, of the kind {run.data.kind!r}, is not made of rows")

@@ -1,4 +1,4 @@
-"""Put a model to the test: answers for conversations, and the loss for plain text. Loads torch."""
+"""Scores a model: answers for conversations, and the loss for plain text. Loads torch."""
 
 from __future__ import annotations
 

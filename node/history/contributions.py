@@ -55,7 +55,7 @@ def write_history(folder: Path, history: LedgerHistory) -> None:
 
 
 def unit_of(run: RunSpec) -> Unit:
-    """Use only the run file, so that the figures reveal nothing about a member's data."""
+    """Use only the run file, so that the counts reveal nothing about a member's data."""
     data = run.data
     if isinstance(data, ScriptDataSpec):  # a script chooses its own batches
         return Unit("steps", 1 / run.training.batch)

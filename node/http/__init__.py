@@ -1,1 +1,1 @@
-"""What the node shows over HTTP: metrics, health, and a page. Imported only where `http_listen` switches it on."""
+"""The node's HTTP metrics, health checks and status page. Imported only if `http_listen` is set."""

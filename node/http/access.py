@@ -1,11 +1,11 @@
-"""Who may have what. A pure core: facts of one request in, a refusal or nothing out.
+"""HTTP access control. A pure core that maps a request to a refusal or None.
 
-Rules of this file:
-- Health is for supervisors that know neither name nor token: `/healthz`, `/readyz`, `/startupz` are always answered.
-- Everything else wants a Host that no stranger's name server can have made up (DNS rebinding): an IP address, localhost,
-  or a name from the settings. A browser that comes from another page is refused.
-- Beyond loopback, what shows peers and addresses wants the token. `/metrics` does not: it holds figures only, and who
-  may scrape is for the network to say (a NetworkPolicy, a firewall), as with every exporter.
+Rules:
+- `/healthz`, `/readyz` and `/startupz` are always served: supervisors know no host name or token.
+- Other paths need a Host header that is safe from DNS rebinding: an IP address, localhost, or a
+  configured name. Cross-site browser requests are refused.
+- Beyond loopback, paths that show peers and addresses need the token. `/metrics` has only numeric
+  values and does not; as with any exporter, a NetworkPolicy or firewall decides who may scrape.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ METRICS: Final = "/metrics"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Asked:
-    """One request, as far as access goes. All of it is the client's word."""
+    """The access-related parts of a request. All of them are client-controlled."""
 
     path: str
     host: str = ""
     """The Host header, with its port."""
     origin: str = ""
     fetch_site: str = ""
-    """Sec-Fetch-Site: how a browser says from where it was sent."""
+    """The Sec-Fetch-Site header, in which a browser reports the request's origin."""
     fetch_mode: str = ""
     tokens: tuple[str, ...] = ()
-    """What it has shown: a Bearer, a cookie, a part of the URL."""
+    """The tokens presented as a Bearer header, a cookie or part of the URL."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """An HTTP status, and one sentence for whoever reads it."""
+    """An HTTP status and a one-sentence message."""
 
     status: int
     reason: str
@@ -44,18 +44,18 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
-    """The node's rules.
+    """The node's access rules.
 
     Args:
-      names: under which the page may be asked for, besides localhost and IP addresses.
-      token: what must be shown; empty where only this machine can connect.
+      names: the allowed host names, besides localhost and IP addresses.
+      token: the required token; empty if only this machine can connect.
     """
 
     names: frozenset[str] = frozenset()
     token: str = field(default="", repr=False)
 
     def refusal(self, asked: Asked) -> Refusal | None:
-        """Return why this request is not answered, or None when it is."""
+        """Return why this request is refused, or None if it is allowed."""
         if asked.path in HEALTH:
             return None
         host = _name_of(asked.host)
@@ -93,7 +93,7 @@ def _same_place(origin: str, host: str) -> bool:
 
 
 def _name_of(host: str) -> str:
-    """Return the name in a Host header without its port, in small letters; brackets of IPv6 go."""
+    """Return a Host header's name in lower case, without the port or IPv6 brackets."""
     host = host.strip().lower()
     if host.startswith("["):
         return host[1:].partition("]")[0]

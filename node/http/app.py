@@ -1,4 +1,4 @@
-"""What is answered over HTTP: a table of paths. Which request is answered at all says node.http.access."""
+"""The HTTP routes. node.http.access decides which requests are allowed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from murmura.node.http.metrics import Metrics
 log = logging.getLogger(__name__)
 
 Problem = Callable[[], str]
-"""Returns why not, or nothing."""
+"""Returns why a probe fails, or an empty string."""
 
 _PAGE: Final = {"/": "page.html", "/page.css": "page.css", "/page.js": "page.js"}
 _TYPES: Final = {
@@ -40,7 +40,7 @@ _HEADERS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shown:
-    """What the node gives to be shown. Each is called on the event loop, and answers from memory."""
+    """The node's data sources. Each is called on the event loop and reads from memory."""
 
     status: Callable[[], dict[str, Any]]
     history: Callable[[], dict[str, list[Any]]]
@@ -53,7 +53,7 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
     """Return the application.
 
     Args:
-      cookie: the name of the one in which a browser keeps the token. Browsers share cookies between ports of one host.
+      cookie: the name of the token cookie. Browsers share cookies between ports of one host.
     """
     app = QuartTrio("murmura.node.http", static_folder=None)
     app.config["MAX_CONTENT_LENGTH"] = 0  # nothing here takes a body

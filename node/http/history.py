@@ -1,4 +1,4 @@
-"""The curves of the page: how training went, in bounded memory. No clock, no IO."""
+"""The training curves for the status page, in bounded memory. No clock and no I/O."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from dataclasses import dataclass, fields
 from typing import Any, Final
 
 POINTS_MAX: Final = 512
-"""A phone has fewer pixels across; 20 KB as JSON."""
+"""More than a phone's width in pixels; 20 KB as JSON."""
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """What was known at one moment; None where nothing was."""
+    """The metrics at one moment; None where unknown."""
 
     at_s: float
     """The node's running time in this run, over all restarts."""
@@ -21,11 +21,11 @@ class Point:
     samples_per_second: float | None
     peers: int
     run_samples_per_second: float | None = None
-    """Of all members together, in a mode that measures it."""
+    """The total over all members, in a mode that measures it."""
 
 
 class History:
-    """Keeps points at equal distances in time; when it is full, every second one goes and the distance doubles."""
+    """Keeps evenly spaced points. When full, it drops every second one and doubles the interval."""
 
     def __init__(self, every_s: float, points_max: int = POINTS_MAX) -> None:
         self._every_s = every_s
@@ -37,7 +37,7 @@ class History:
         return tuple(self._points)
 
     def add(self, point: Point) -> None:
-        """Take a point; one that comes sooner than the distance replaces the last, so that the newest is always there."""
+        """Add a point. Within the interval it replaces the last one, so the newest is always kept."""
         kept = self._points
         if len(kept) > 1 and point.at_s - kept[-2].at_s < self._every_s * 0.999:
             kept[-1] = point
@@ -48,7 +48,7 @@ class History:
             self._every_s *= 2
 
     def columns(self) -> dict[str, list[Any]]:
-        """Return the points as one list for each quantity: half the size of a list of tables."""
+        """Return the points as one list per quantity, which is half the size of a list of dicts."""
         names = [item.name for item in fields(Point)]
         return {name: [_short(getattr(point, name)) for point in self._points] for name in names}
 

@@ -1,4 +1,4 @@
-"""Connections that cannot hold the node: so many at once, and none that is written to without end."""
+"""An HTTP listener that bounds the connection count and send time, so clients cannot stall the node."""
 
 from __future__ import annotations
 
@@ -11,13 +11,14 @@ from typing import Final
 import trio
 
 CONNECTIONS_MAX: Final = 64
-"""Some pages, some scrapers, a supervisor. One more closes the oldest: whoever asks for health gets in, whoever sits there."""
+"""Enough for pages, scrapers and a supervisor. Beyond it the oldest is closed, so probes get in."""
 SEND_S: Final = 5.0
-"""For one piece of an answer. The server library sends under a shield: without a deadline of ours, a client that never
-reads would keep the node from leaving."""
+"""Timeout per response chunk. The server library shields sends from cancellation, so without it a
+client that never reads would block shutdown.
+"""
 
 CONNECTION: Final[ContextVar[DeadlineStream]] = ContextVar("connection")
-"""The one that carries the current request."""
+"""The connection of the current request."""
 
 _RECEIVED_MAX: Final = 4096
 
@@ -32,7 +33,7 @@ class BoundedListener(trio.abc.Listener["DeadlineStream"]):
         self._connections_max = connections_max
         self._open: OrderedDict[DeadlineStream, None] = OrderedDict()
         self.closed_early = 0
-        """Connections that had to make room."""
+        """Connections evicted to make room."""
 
     @property
     def connections(self) -> int:
@@ -54,7 +55,7 @@ class BoundedListener(trio.abc.Listener["DeadlineStream"]):
 
 
 class DeadlineStream(trio.abc.HalfCloseableStream):
-    """A connection. Sending to one that does not read ends it."""
+    """A connection that is closed if the client stops reading."""
 
     def __init__(
         self, inner: trio.SocketStream, registry: OrderedDict[DeadlineStream, None]

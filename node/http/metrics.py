@@ -1,7 +1,7 @@
-"""The status as Prometheus reads it. A pure core: a status in, families of metrics out; nothing is counted twice.
+"""Converts the status to Prometheus metric families. A pure core with no counters of its own.
 
-Names: `murmura_<what>_<unit>`, and `murmura_<mode>_...` for what one mode alone knows (`swarm.mode_info.Metric`). What is
-not known has no sample: a zero would be a lie on a curve.
+Names are `murmura_<what>_<unit>`, or `murmura_<mode>_...` for mode-specific metrics
+(`swarm.mode_info.Metric`). Unknown values have no sample, since a zero would mislead on a graph.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ Status = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class _Figure:
-    """One number of the status that every node has: its path in it, and what it is called."""
+    """A metric common to all nodes: its name and its path in the status."""
 
     name: str
     path: tuple[str, ...]
     help: str
     counts: bool = False
     unit: Unit = Unit.NUMBER
-    """Of the value in the status."""
+    """The unit of the value in the status."""
 
 
 _NODE: Final = (
@@ -128,7 +128,7 @@ _TRAINING: Final = (
     _Figure("peers", ("peers",), "Known participants, including this node."),
     _Figure("resting", ("resting",), "1 while no step is due, and nothing is wrong."),
 )
-"""Of `swarm.mode.Progress`, which every mode fills."""
+"""Metrics from `swarm.mode.Progress`, which every mode fills."""
 _LOOP_LAG: Final = Unit.MILLISECONDS
 
 
@@ -173,13 +173,10 @@ def metric_units() -> dict[str, Unit]:
 
 
 class Metrics:
-    """A registry of its own: no other library's metrics get in, and two nodes in one process do not meet."""
+    """A private registry, isolated from other libraries and from other nodes in this process."""
 
     def __init__(self, status: Callable[[], Status]) -> None:
-        """
-        Args:
-          status: returns the present one; called once for each scrape.
-        """
+        """`status` returns the current status, and is called once per scrape."""
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(_StatusCollector(status))
 
@@ -232,7 +229,7 @@ def _services(services: Status) -> Iterator[Family]:
 
 
 def _of_mode(mode: str, metrics: Iterable[Metric], section: Status) -> Iterator[Family]:
-    """Yield a mode's own. Metrics of one name, with several values of a label, make one family."""
+    """Yield a mode's metrics. Those that differ only in a label value form one family."""
     found: dict[str, GaugeMetricFamily | CounterMetricFamily] = {}
     for metric in metrics:
         label, value = metric.label

@@ -17,7 +17,7 @@ _OMITTED: Final = ("sample", "taught_sample", "own_data")
 
 
 def redacted(value: Any) -> Any:
-    """Keep the structure and the numbers, and only the text that is known to be harmless."""
+    """Keep the structure and numeric values, and only the text that is known to be harmless."""
     if isinstance(value, dict):
         return {
             key: None if key in _OMITTED else item if key in _PUBLIC_TEXT else redacted(item)

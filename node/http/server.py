@@ -20,7 +20,7 @@ from murmura.node.http.listener import CONNECTION, BoundedListener, DeadlineStre
 log = logging.getLogger(__name__)
 
 REQUEST_S: Final = 10
-"""To send a request, and between two on one connection."""
+"""Timeout for sending a request, and between two requests on one connection."""
 _BACKLOG: Final = 128
 _HEADER_BYTES_MAX: Final = 8192
 

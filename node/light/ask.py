@@ -70,7 +70,7 @@ class Asker:
             self._rounds = by_libp2p.Rounds(self._addresses, invite)
 
     def round(self) -> list[dict[str, Any]]:
-        """Return a row per address, in order: `address`, optional `status` and `problem`. Raises NodeError."""
+        """Return `address`, `status` or None, `problem` or None per address, in order. Raises NodeError."""
         rows = self._rounds.round()
         return [
             {"address": address, **row} for address, row in zip(self._addresses, rows, strict=True)

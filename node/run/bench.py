@@ -1,4 +1,4 @@
-"""Measure this machine for one run: what it computes, hashes and writes. Starts no node and asks nobody."""
+"""Benchmarks this machine's compute, hashing and disk for a run, without a node or the network."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ Measure = Callable[..., Iterator[Measured]]
 def measure(
     run: RunSpec, config: NodeConfig, *, folder: Path, seconds: float
 ) -> Iterator[Measured]:
-    """Yield figures as they come, in about `seconds` together. Raises ConfigError, PermissionRefusedError.
+    """Yield results as they come, in about `seconds` total. Raises ConfigError, PermissionRefusedError.
 
-    With the threads and the niceness that a node would have. Loads torch.
+    Uses the thread count and niceness that a node would have. Loads torch.
 
     Args:
-      folder: on the disk where checkpoints would be written.
+      folder: a directory on the disk that would hold the checkpoints.
     """
     if not info_of(run.mode).measure:
         raise ConfigError(f"the mode {run.mode} has no benchmark")
@@ -51,7 +51,7 @@ def measure(
 
 
 def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[Measured]:
-    """Yield how fast this machine computes what the run's mode asks for. Raises ConfigError. Loads torch."""
+    """Yield this machine's throughput for the mode's workload. Raises ConfigError. Loads torch."""
     load_torch(config.compute_threads)
     info = info_of(run.mode)
     module, _, name = info.measure.partition(":")
@@ -66,7 +66,7 @@ def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[M
 
 
 def _written_per_s(folder: Path, block: bytes) -> float:
-    """Return bytes a second of a file as large as a small checkpoint, until the disk has it."""
+    """Return the bytes per second for writing and syncing a file the size of a small checkpoint."""
     try:
         with tempfile.TemporaryFile(dir=folder) as file:
             began_s = time.monotonic()

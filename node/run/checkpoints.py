@@ -1,10 +1,10 @@
-"""Checkpoints as a service of the node: writes what a mode offers, forgets what is old, and says how it stands.
+"""The checkpoint service: writes the parts that a mode offers, prunes old ones, and reports status.
 
-A mode offers a part at every version (`offer`). When one is due, its copy is made on the compute thread; the rest
-happens in a thread of its own, one write at a time. A version that comes due while the last is still being written is
-left out. On a full disk, or without one, training goes on, and `status` says so.
-A large part is not copied: the compute thread streams it into its file, and the other thread syncs that.
-Parts stand by themselves: whatever is wrong with one, the next is written.
+A mode offers a part at every version (`offer`). When one is due, it is copied on the compute thread
+and written on another thread, one write at a time. A version that comes due during a write is
+skipped. If the disk is full or missing, training continues and `status` reports it.
+A large part is not copied: the compute thread streams it to its file, and the other thread syncs it.
+Parts are independent: a failure in one does not keep the next from being written.
 """
 
 from __future__ import annotations
@@ -58,15 +58,12 @@ _BEST_MODEL: Final = "the best model"
 
 
 class Checkpoints:
-    """The checkpoints of one run on this node. Its object outlives restarts of its task, as all services do."""
+    """The checkpoints of one run on this node. Survives restarts of its task."""
 
     name = "checkpoints"
 
     def __init__(self, config: NodeConfig, folder: Path, run: RunID) -> None:
-        """
-        Args:
-          folder: the run's, private to this node.
-        """
+        """`folder` is the run's directory, private to this node."""
         self._config = config
         self._folder = folder / FOLDER
         self._run = run
@@ -84,17 +81,17 @@ class Checkpoints:
         self._send, self._offered = trio.open_memory_channel[tuple[Part, int, Copied, PartFacts]](0)
         self._write_seconds: float | None = None
         self._cpu_s = 0.0
-        """What copies and writing have cost."""
+        """CPU time spent copying and writing."""
         self._written = 0
         self._skipped = 0
         self._begun = False
         self._disk_problem = ""
         """Why the last checkpoint was not written; empty when it was."""
         self._part_problems: dict[str, str] = {}
-        """Part -> what is wrong with it alone."""
+        """Part -> a problem specific to it."""
         self.abandoned: list[Abandoned] = []
         self.lost: dict[str, str] = {}
-        """Part -> why it was not written when this node left: what it has learned since its last checkpoint."""
+        """Part -> why it was not written at shutdown, losing the progress since its last checkpoint."""
 
     # --- the service ---
 
@@ -117,7 +114,7 @@ class Checkpoints:
             await self.save_best()
 
     async def drain(self, deadline_s: float) -> None:
-        """The last checkpoint is the training service's to ask for, when its mode has let go."""
+        """The training service requests the last checkpoint, once its mode has drained."""
 
     def status(self) -> dict[str, Any]:
         # By time, because the epochs of different parts are not comparable.
@@ -144,7 +141,7 @@ class Checkpoints:
 
     @property
     def problem(self) -> str:
-        """Why something is not written; empty when all is."""
+        """Why a checkpoint is not being written; empty if there is no problem."""
         return self._disk_problem or next(iter(self._part_problems.values()), "")
 
     # --- what a mode asks (swarm.mode.Keeper) ---
@@ -156,7 +153,7 @@ class Checkpoints:
     async def offer(
         self, part: Part, compute: ComputeThread, *, last: bool = False, any_version: bool = False
     ) -> None:
-        """Take a part at its present version, if that is to be written. Returns when its copy is made; the last one is written then."""
+        """Checkpoint a part if it is due. Returns once it is copied or, with `last`, written."""
         if last:
             await self.save(part, compute)
             await self.save_best()
@@ -186,7 +183,7 @@ class Checkpoints:
             self._note_failure(part.name, error)
 
     async def offer_own(self, part: Part, compute: ComputeThread) -> None:
-        """Take a part that no other node writes, if that is to be written; returns when it is."""
+        """Checkpoint a part that no other node writes, if it is due. Returns once it is written."""
         if not self.enabled:
             return
         cadence = self._own_cadences[part.name]
@@ -195,7 +192,7 @@ class Checkpoints:
             await self.save(part, compute)
 
     async def save(self, part: Part, compute: ComputeThread) -> bool:
-        """Write a part as it is now, due or not, unless that version is there already. False when it cannot be written."""
+        """Write a part now, even if not due, unless that version exists. Return False on failure."""
         if not self.enabled:
             return True
         try:
@@ -224,14 +221,14 @@ class Checkpoints:
             self._part_problems.pop(_BEST_MODEL, None)
 
     def leave_with(self, parts: Sequence[Part]) -> None:
-        """Count as lost what this node holds and has not written, until others have it or `save_last` has written it."""
+        """Mark unsaved parts as lost until peers have them or `save_last` has written them."""
         if self.enabled:
             # At version 0 a part is as anybody would begin it, and no loss.
             unwritten = [part for part in parts if part.version and not self._is_here(part)]
             self.lost = {part.name: "there was no time left" for part in unwritten}
 
     async def save_last(self, parts: Sequence[Part], compute: ComputeThread) -> None:
-        """Write all that this node still holds when it leaves. `lost` says what was not written, also when this is cancelled."""
+        """Write all remaining parts at shutdown. `lost` lists the failures, even if cancelled."""
         self.leave_with(parts)
         for part in sorted(parts, key=lambda part: not part.version):
             if await self.save(part, compute):
@@ -241,12 +238,12 @@ class Checkpoints:
         await self.save_best()
 
     def require_written(self) -> None:
-        """Raise LostError when this node has left without writing all that it held."""
+        """Raise LostError if this node has shut down with unsaved state."""
         if self.lost:
             raise LostError(self.lost)
 
     async def forget(self, part: str) -> None:
-        """Delete what is on disk of a part that this node does not hold any more."""
+        """Delete the checkpoints of a part that this node no longer holds."""
         self._own_cadences.pop(part, None)
         self._part_problems.pop(part, None)
         gone = [c for c in self._here if c.manifest.part == part]
@@ -279,7 +276,7 @@ class Checkpoints:
         )
 
     async def scan(self, version_max: int | None = None) -> list[Checkpoint]:
-        """Return what is on disk and readable, newest first. What is not is told in the log and in `status`."""
+        """Return the readable checkpoints, newest first. Others are reported in the log and `status`."""
         if not self.enabled:
             return []
         # Not during a write: an older listing would replace the record of its checkpoint.
@@ -293,7 +290,7 @@ class Checkpoints:
     async def load(
         self, checkpoint: Checkpoint, expected: Mapping[str, TensorSpec] | None
     ) -> dict[str, Tensor] | None:
-        """Verify and load one; None when it is refused, which is told. Use the one before then."""
+        """Verify and load a checkpoint. If rejected, report it and return None; try an older one."""
         from murmura.swarm.state.checkpoint_tensors import load_checkpoint
 
         try:
@@ -303,7 +300,7 @@ class Checkpoints:
             return None
 
     def refuse(self, path: Path, reason: str) -> None:
-        """Do not use this one, and say so once."""
+        """Mark a checkpoint as unusable, and report it once."""
         where = str(path.relative_to(self._folder))
         if self._refused.get(where) != reason:
             log.error("checkpoint refused: path=%s reason=%s", where, reason)
@@ -311,7 +308,7 @@ class Checkpoints:
         self._here = [c for c in self._here if c.manifest_file != path]
 
     def put_aside(self) -> str:
-        """Rename the folder of checkpoints: what is in it is of a history that has ended, and a person may still want it."""
+        """Rename the checkpoint directory, whose history has ended but which the user may still want."""
         aside = self._folder.with_name(f"{FOLDER}-given-up")
         self._here, self._refused = [], {}
         self.best.clear()
@@ -383,7 +380,7 @@ class Checkpoints:
         self._note_problem(f"no checkpoint is written: {error.strerror or error}")
 
     async def _write(self, part: Part, version: int, copied: Copied, facts: PartFacts) -> bool:
-        """Write one, and say whether it is there."""
+        """Write one checkpoint, and return whether it succeeded."""
         from murmura.swarm.state.checkpoint_tensors import Draft, write_checkpoint
 
         def write() -> Checkpoint:
@@ -428,7 +425,7 @@ class Checkpoints:
         return True
 
     def _note_failure(self, part: str, error: Exception) -> None:
-        """Note what is no fault of the disk: a bug of ours, or a part whose state cannot be read now."""
+        """Record a failure not caused by the disk: a bug, or a part whose state is unreadable now."""
         log.debug("part not written, with details: part=%s", part, exc_info=error)
         problem = f"no checkpoint of {part} is written: {type(error).__name__}: {error}"
         if problem != self._part_problems.get(part):
@@ -441,7 +438,7 @@ class Checkpoints:
         self._disk_problem = problem
 
     def _forget_old(self, needed: Sequence[str]) -> None:
-        """In a thread. One that cannot be deleted is tried again after the next write. Never raises: what is new is written."""
+        """In a thread. Never raises, so writes proceed; failed deletions are retried after the next."""
         try:
             gone: Sequence[Checkpoint] = expired(
                 self._here,
@@ -482,6 +479,6 @@ def _delete_new(folder: Path, before: Set[Path]) -> None:
 
 
 def _costed(work: Callable[[], Result]) -> tuple[Result, float]:
-    """Do it, and return the processor seconds that it took of this thread."""
+    """Run the work, and return the CPU seconds that it took on this thread."""
     began_s = time.thread_time()
     return work(), time.thread_time() - began_s

@@ -1,4 +1,4 @@
-"""What checkpoints take of this machine's disk."""
+"""The disk usage of checkpoints."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from murmura.swarm.state.abandoned import ABANDONED
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE
 
 EARLIER: Final = "earlier"
-"""Has the checkpoints from before an amendment."""
+"""Holds the checkpoints from before an amendment."""
 KEPT: Final = (FOLDER, WHOLE, EARLIER, ABANDONED, f"{FOLDER}-given-up")
-"""Folders of a run that hold checkpoints."""
+"""The subdirectories of a run that hold checkpoints."""
 
 
 def checkpoint_folders(run: Path) -> list[Path]:
-    """Return what a run's folder has of them."""
+    """Return the checkpoint directories that exist in a run's directory."""
     return [path for name in KEPT if (path := run / name).is_dir()]
 
 
 def checkpoint_bytes(run: Path) -> int:
-    """Return what the checkpoints in a run's folder take."""
+    """Return the total size of the checkpoints in a run's directory."""
     return sum(map(tree_bytes, checkpoint_folders(run)))
 
 

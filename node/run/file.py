@@ -1,6 +1,6 @@
-"""Read the run file people write (TOML) into the RunSpec peers agree on.
+"""Parses a TOML run file into the RunSpec that peers agree on. protocols.run defines its hash.
 
-Errors name the file, the key, what is wrong and what would be right. How the run is hashed is protocols.run's.
+Errors name the file, the key, the problem and the fix.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _MOVED: Final = {
     "pipeline.evaluate_every": "training.evaluate_every",
     "pipeline.evaluation_microbatches": "training.evaluation_samples: sequences times microbatches",
 }
-"""Keys that had another place in earlier versions."""
+"""Keys that have moved since earlier releases."""
 FILE_BYTES_MAX: Final = 256 * 1024
 """A page or two of settings with comments; anything larger is the wrong file."""
 
@@ -58,7 +58,7 @@ def read_run_file(path: Path, *, known: Callable[[RunID], bool] = lambda run: Fa
 
 
 def known_here(config: NodeConfig, paths: Paths) -> Callable[[RunID], bool]:
-    """Return what tells whether this node has been in a run, or is invited to it."""
+    """Return a predicate for whether this node has been in a run or is invited to it."""
     try:
         invited = invite_from_text(config.join).run if config.join else None
     except InviteError:  # told elsewhere
@@ -82,7 +82,7 @@ def _read_kept(path: Path) -> RunSpec:
 def run_from_plain(
     data: dict[str, Any], *, source: str, known: Callable[[RunID], bool] = lambda run: False
 ) -> RunSpec:
-    """Check plain data as a run. `source` opens the error messages; `known` as above."""
+    """Validate plain data as a run. `source` prefixes the error messages; `known` is as above."""
     return _checked(data, where=lambda key: source, folder=None, known=known)
 
 
@@ -114,11 +114,11 @@ def _checked(
 
 
 def _as_read_before(run: RunSpec, data: dict[str, Any]) -> RunSpec:
-    """Return the run that earlier versions made of this file: `lr_min`, left away, was a constant, also above `lr`.
+    """Return the run as earlier releases read it: `lr_min` defaulted to a constant, even above `lr`.
 
-    That is another run, with another id: ids are hashes of what is trained. Were it the same, nodes of two versions would share
-    an id and step with two rates, and the replicas of a stage would part without a word. So whoever has begun such a run, or is
-    invited to one, goes on with it as it is; everybody else begins the one that the file means today.
+    That run has a different ID, since IDs hash the training settings. With the same ID, nodes of two
+    releases would use different learning rates and a stage's replicas would silently diverge. Nodes
+    that started or are invited to such a run therefore keep it; all others use the current reading.
     """
     if "lr_min" in data.get("optimizer", {}):
         return run
@@ -127,7 +127,7 @@ def _as_read_before(run: RunSpec, data: dict[str, Any]) -> RunSpec:
 
 
 def warnings_about(run: RunSpec) -> list[str]:
-    """Say what is allowed in a run, and hardly meant."""
+    """Warn about settings that are valid but probably unintended."""
     rates, steps = run.optimizer, run.training.steps
     found = ineffective_settings(run)
     if rates.warmup_steps >= steps:
@@ -143,7 +143,7 @@ def warnings_about(run: RunSpec) -> list[str]:
 
 
 def options_of(config: NodeConfig) -> NodeOptions:
-    """Return what a volunteer's settings say about training."""
+    """Return the training options from the node's settings."""
     return NodeOptions(
         host=config.host,
         train=config.train,
@@ -160,10 +160,10 @@ def options_of(config: NodeConfig) -> NodeOptions:
 
 
 def data_place(config: NodeConfig) -> str:
-    """Return where this node looks for the run's data; empty takes the place that the run names.
+    """Return where this node looks for the run's data; empty means the path that the run names.
 
-    A run file may name its text relative to itself. The run keeps the name as it was written: it is hashed, and others have the
-    file elsewhere.
+    A path may be relative to the run file. The run keeps it as written, since it is hashed and other
+    peers have the file elsewhere.
     """
     if config.data or not config.run:
         return config.data
@@ -190,7 +190,7 @@ def written_data_key(config: NodeConfig, key: str) -> str:
 
 
 def memory_max_bytes(config: NodeConfig) -> int | None:
-    """What was asked for, else nearly all that a container gives us: over that it would be killed without a word."""
+    """Return the configured limit, or else just under the container's, to avoid an OOM kill."""
     if config.memory_max_mb is not None:
         return config.memory_max_mb << 20
     limit = memory_limit_bytes()
@@ -198,9 +198,9 @@ def memory_max_bytes(config: NodeConfig) -> int | None:
 
 
 def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
-    """Say why the place that a fetched run names for its data is not looked at, with the command to give; else None.
+    """Return why a fetched run's data path is refused, with the command that allows it, or None.
 
-    Whether a node trains shows whether a guessed hash was right, so a run could ask for any file of its nodes.
+    Whether a node trains reveals whether a guessed hash was right, so a run could probe any file.
     """
     pattern = getattr(spec.data, "pattern", None)
     if pattern is None or node_options.data or not node_options.train:
@@ -239,12 +239,12 @@ def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
 
 
 def check_data(spec: RunSpec, path: str) -> str:
-    """Read the run's data here, as a node that trains would, and say what was found.
+    """Read the run's data as a training node would, and describe what was found.
 
     Args:
-      path: the setting `data`; empty takes the place the run names.
+      path: the setting `data`; empty means the path that the run names.
     Raises:
-      ConfigError: it is not here, or is other data: then both hashes are named.
+      ConfigError: the data is missing or differs, in which case both hashes are given.
     """
     try:
         return info_of(spec.mode).check_data(spec, path)
@@ -255,7 +255,7 @@ def check_data(spec: RunSpec, path: str) -> str:
 
 
 def _missing_kind(spec: RunSpec, error: DataMismatchError) -> str:
-    """Say it when the hash was copied from `murmura config data`, and the line above it was not."""
+    """Return a hint if the hash was copied from `murmura config data` without the `kind` line."""
     data = spec.data
     if not isinstance(data, TextSpec) or data.kind != "text" or "{stdlib}" in error.where:
         return ""

@@ -1,4 +1,4 @@
-"""Where this machine has what a run names by hash: a model's files, and the text."""
+"""The local paths of the files that a run identifies by hash: the model and the text."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from murmura.swarm.mode_info import NodeOptions
 log = logging.getLogger(__name__)
 
 MODEL: Final = "model"
-"""In a run's folder: a link to the volunteer's own model folder, or to a download in `node.run.model_store`."""
+"""In a run's directory: a link to the user's model, or to a download in `node.run.model_store`."""
 TEXT: Final = "text"
-"""In a run's folder: the text as members have sent it."""
+"""In a run's directory: the text downloaded from members."""
 OWN_TEXT: Final = "own-text"
-"""In a run's folder: this machine's own text, in the form that members download."""
+"""In a run's directory: this machine's own text, in the form that members download."""
 
 
 def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:
-    """Return the run with the place of its model: as the volunteer says, else as the run file does, else as at the last start.
+    """Return the run with its model path from the settings, else the run file, else the last start.
 
     Args:
       chosen: the setting `model`.
-      folder: of the run, private to this node.
+      folder: the run's directory, private to this node.
     """
     model = run.model
     if not isinstance(model, HuggingFaceSpec):
@@ -40,9 +40,9 @@ def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:
 
 
 def text_from_members(run: RunSpec, node_options: NodeOptions, folder: Path) -> Path | None:
-    """Return where the run's text is kept that members send; None where this node reads its own, or needs none.
+    """Return the path for text downloaded from members; None if this node has its own or needs none.
 
-    Only `documents` travel: their hash is that of the text alone.
+    Only `documents` are transferred, since their hash covers the text alone.
     """
     if not isinstance(run.data, DocumentsSpec) or refused_pattern(run, node_options) is None:
         return None
@@ -57,7 +57,7 @@ def who_gets(*, private: bool) -> str:
 
 
 def remember_model_folder(run: RunSpec, folder: Path) -> None:
-    """Link to the model's place, so that the next start finds it without being told."""
+    """Link to the model directory, so that the next start finds it without a flag."""
     model, here = run.model, folder / MODEL
     if not isinstance(model, HuggingFaceSpec) or not model.folder:
         return

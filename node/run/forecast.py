@@ -21,13 +21,13 @@ from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.mode_info import Forecast
 
 PROGRAM_BYTES: Final = 500 << 20
-"""Of a node with torch, p2pd and the DHT, before it has a model."""
+"""The memory of a node with torch, p2pd and the DHT, before it has a model."""
 _CHILDREN_BYTES: Final = 150 << 20
 _TRANSFORMERS_BYTES: Final = 300 << 20
 _SMALL_BYTES: Final = 128 << 20
 """A smaller part is never the reason that a node does not fit."""
 _USABLE_SHARE: Final = 0.85
-"""Of a machine's memory, for a new run. The rest is for the system and other programs."""
+"""The share of memory that a new run may use. The rest is for the system and other programs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ def usable_machine(config: NodeConfig) -> Machine:
 
 
 def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
-    """Return what each part of the model takes; () when nobody can tell without building it."""
+    """Return each model part's memory forecast; () if that would require building the model."""
     return info_of(spec.mode).forecast(_as_stored(spec))
 
 
@@ -206,7 +206,7 @@ def _machine(config: NodeConfig, host_bytes: int | None = None) -> Machine:
 
 
 def memory_total_bytes(config: NodeConfig) -> int:
-    """Return what this node may ever have: of the machine, its container, and `memory_max_mb`."""
+    """Return this node's memory limit, given the machine, its container and `memory_max_mb`."""
     return _smallest(_meminfo("MemTotal"), config)
 
 
@@ -226,7 +226,7 @@ def _meminfo(key: str) -> int:
 
 
 def _text_of(count: int) -> str:
-    """Write a number of bytes for people."""
+    """Format a byte count for display."""
     for unit, size in (("TB", 1 << 40), ("GB", 1 << 30)):
         if count >= size:
             return f"{count / size:.1f} {unit}"

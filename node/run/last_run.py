@@ -1,7 +1,8 @@
-"""The run that this state folder's node was last in, so that `murmura run` alone goes on with it.
+"""The node's last run, stored so that a bare `murmura run` resumes it.
 
-Kept are the settings that named it, as far as they would be given again: a run file (its content is in the run's folder),
-an invite, more addresses, and where its data is. `last_flags` has the other flags. Current settings take precedence.
+This stores the settings that identified the run: a run file (whose content is in the run's
+directory), an invite, extra addresses and the data path. `last_flags` has the other flags. Current
+settings take precedence.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ RESTARTED: Final = "_MURMURA_RESTARTED"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LastRun:
-    """How a node was told which run to take part in."""
+    """The settings that selected a node's run."""
 
     run: Annotated[bytes, Size(32, 32)]
     file: Annotated[str, Size(0, 4096)] = ""
-    """The run file that was given, as an absolute path; empty when the run was fetched from others."""
+    """The run file's absolute path; empty if the run was fetched from peers."""
     join: Annotated[str, Size(0, 4096)] = ""
     bootstrap: Annotated[tuple[Multiaddr, ...], Size(0, 32)] = ()
     data: Annotated[str, Size(0, 4096)] = ""
@@ -49,7 +50,7 @@ class LastRun:
 
 
 def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
-    """Note what this start was told. A disk that is full now must not keep the node from starting."""
+    """Store this start's run settings. A full disk must not keep the node from starting."""
     resumed = bool(config.run) and Path(config.run) == paths.kept_run(run)
     last = _read(paths.last_run) if resumed else None
     if last is None or last.run != bytes(run):
@@ -66,7 +67,7 @@ def keep_last_run(config: NodeConfig, paths: Paths, run: RunID) -> None:
 
 
 def with_last_run(effective: Effective) -> Effective:
-    """Return the settings, with the run of last time where they name none, or name a run file that is gone since."""
+    """Return the settings, with the last run if they name none or a run file that is now gone."""
     config, paths = effective.config, effective.paths
     gone = bool(config.run) and not Path(config.run).expanduser().exists()
     if not gone and (config.run or config.join):
@@ -90,7 +91,7 @@ def with_last_run(effective: Effective) -> Effective:
 
 
 def last_run_of(paths: Paths) -> RunID | None:
-    """Name the run that the node of this folder was in last; None when it was in none."""
+    """Return the last run of this state directory's node, or None."""
     last = _read(paths.last_run) or _newest(paths)
     return RunID(last.run) if last is not None else None
 
@@ -119,7 +120,7 @@ def _absolute(file: str) -> str:
 
 
 def _is_same_file(before: str, now: str) -> bool:
-    """Compare by the end what is named from the current folder: that may be gone with the file, or another one since."""
+    """Compare a relative path by suffix, as the working directory may be gone or different."""
     path = Path(now).expanduser()
     return before == str(path) if path.is_absolute() else before.endswith(f"/{path}")
 
@@ -132,7 +133,7 @@ def _read(path: Path) -> LastRun | None:
 
 
 def _newest(paths: Paths) -> LastRun | None:
-    """Return the run whose folder was written last, for state folders that do not say which run was."""
+    """Return the most recently written run, for state directories without a last-run record."""
     folders = [path.parent for path in paths.state_dir.glob("runs/*/run.msgpack")]
     for folder in sorted(folders, key=lambda folder: folder.stat().st_mtime, reverse=True):
         try:

@@ -1,7 +1,7 @@
-"""Which run this node belongs to, with which key, and through whom it gets in.
+"""The node's run membership: the run, its key and its bootstrap addresses.
 
-Kept per run in the state folder: the run's canonical bytes (so that a node that was in it needs nobody to explain it
-again), the key of a private run, and the addresses that answered lately.
+The state directory stores, per run, its canonical bytes (so that a returning node need not fetch
+them), the key of a private run, and recently responsive addresses.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 log = logging.getLogger(__name__)
 
 REMEMBERED_MAX: Final = 64
-"""Addresses kept; any one that answers is enough to be back in."""
+"""Addresses stored. One that responds is enough to rejoin."""
 ADDRESSES_OF_ONE_MAX: Final = 3
-"""Of one peer among them: a machine has several, and is not always in the same network."""
+"""Addresses stored per peer. A machine has several, and may change networks."""
 
 
 @dataclass(slots=True)
@@ -56,15 +56,15 @@ class Membership:
     run_key: bytes | None
     """None for a public run."""
     addresses: tuple[str, ...]
-    """Where to join: the invite's and the person's own."""
+    """Bootstrap addresses from the invite and the settings."""
     first: bool
-    """This node begins the swarm, so there is nobody to look for."""
+    """This node starts the swarm, so there are no peers to look for."""
     named: frozenset[PeerID] = frozenset()
-    """With a run file: the bootstraps, of whom one begins the run when nobody is in it (protocols.founding)."""
+    """With a run file: the bootstrap peers, one of which starts an empty run (protocols.founding)."""
     was_with_others: bool = False
-    """When this node was last in the run, others were too: they may go on without it."""
+    """The run had other members when this node was last in it, and they may have continued."""
     remembered: list[str] = field(default_factory=list)
-    """Addresses that answered lately, the latest first."""
+    """Recently responsive addresses, newest first."""
 
     _original: RunSpec | None = None
 
@@ -77,7 +77,7 @@ class Membership:
         self._original, self.spec = self.original, run
 
     def learn(self, canonical: bytes) -> RunSpec:
-        """Check and keep the run a peer sent. Raises RemoteProtocolError when it is another one."""
+        """Verify and store a run sent by a peer. Raises RemoteProtocolError if it is the wrong run."""
         self.spec = run_from_canonical_bytes_untrusted(canonical, self.run_id)
         self._keep("run.msgpack", canonical)
         return self.spec
@@ -91,10 +91,10 @@ class Membership:
         self._keep("peers.msgpack", bytes(msgpack.packb(self.remembered)))
 
     def note_members(self, addresses: Iterable[str]) -> None:
-        """Keep addresses of members that we have not dialled: those who came to us are a way back, too.
+        """Store the addresses of members that we have not dialled, as further ways to rejoin.
 
         Args:
-          addresses: one of each member that the directory names now.
+          addresses: one for each member currently in the DHT.
         """
         remembered = with_members(self.remembered, list(addresses))
         if remembered != self.remembered:
@@ -109,14 +109,14 @@ class Membership:
             log.warning("not saved for the next start: %s", error)
 
     def targets(self, own: PeerID) -> list[str]:
-        """Return everybody to dial, each once, ourselves left out."""
+        """Return the addresses to dial, without duplicates or our own."""
         unique = dict.fromkeys((*self.addresses, *self.remembered))
         return [address for address in unique if check_address(address) != own]
 
     def invite(self, own_addresses: Sequence[str]) -> Invite:
-        """Return an invite through us and some of those we know, reachable-looking addresses first.
+        """Return an invite with our addresses and some known peers', likely reachable ones first.
 
-        Public ones come before all: whoever is given the invite of a node at home gets in through the members that it knows.
+        Public addresses lead, so that the invite of a node behind NAT works through other members.
         """
         candidates = dict.fromkeys(
             (*sorted(own_addresses, key=_is_local), *self.addresses, *self.remembered)
@@ -128,15 +128,15 @@ class Membership:
 
 
 def way_to(addresses: Sequence[str]) -> str:
-    """Return the address by which a member is dialled and remembered: one of loopback only where it has no other."""
+    """Return the address to dial and store for a member; loopback only if it has no other."""
     return min(addresses, key=_is_local)
 
 
 def with_members(remembered: Sequence[str], present: Sequence[str]) -> list[str]:
-    """Return what to remember once members have said where they are now.
+    """Return the addresses to store, updated with the members' current ones.
 
-    Where one was before goes after where it is, and of each no more than ADDRESSES_OF_ONE_MAX are kept: a node that has
-    changed its address often would push out all others. When there is no room, who is present goes before who is not.
+    Current addresses precede old ones, with at most ADDRESSES_OF_ONE_MAX per peer, so that one that
+    often moves cannot evict the others. If space runs out, present members take priority.
     """
     news = [address for address in present if address not in remembered]
     if not news:
@@ -164,11 +164,11 @@ def with_members(remembered: Sequence[str], present: Sequence[str]) -> list[str]
 def resolve(
     config: NodeConfig, paths: Paths, me: PeerID | None = None, *, run: RunSpec | None = None
 ) -> Membership:
-    """Work out the run from the settings and what is kept from before. Raises ConfigError.
+    """Resolve the run from the settings and the stored state. Raises ConfigError.
 
     Args:
-      me: None when nothing is going to be started.
-      run: takes the place of the setting `run`, for those who have no file.
+      me: None if no node is going to be started.
+      run: replaces the setting `run`, for callers without a file.
     """
     invite = _read_invite(config)
     spec = run
@@ -230,7 +230,7 @@ def _read_invite(config: NodeConfig) -> Invite | None:
 
 
 def _key(folder: Path, invite: Invite | None, *, private: bool) -> bytes | None:
-    """Take the key from the invite, else the one kept, else make one for a run that is to be private."""
+    """Return the invite's key, else the stored one, else a new one if the run is to be private."""
     path = folder / "key"
     if invite is not None:
         if invite.run_key:
@@ -257,7 +257,7 @@ def _kept_spec(folder: Path, run_id: RunID) -> RunSpec | None:
 
 
 def kept_addresses(folder: Path) -> list[str]:
-    """Return remembered addresses; a damaged file costs only the memory."""
+    """Load the remembered addresses. A corrupt file only loses them."""
     try:
         data = unpack_untrusted((folder / "peers.msgpack").read_bytes())
     except (OSError, RemoteProtocolError):
@@ -267,7 +267,7 @@ def kept_addresses(folder: Path) -> list[str]:
 
 
 def last_members(spec: RunSpec | None, folder: Path) -> frozenset[PeerID]:
-    """Return with whom this node was in the run when it last left it, as its mode has written it down."""
+    """Return the members that the mode recorded when this node last left the run."""
     return info_of(spec.mode).last_members(folder) if spec is not None else frozenset()
 
 
@@ -280,5 +280,5 @@ def _is_address(address: str) -> bool:
 
 
 def _is_local(address: str) -> bool:
-    """Loopback: of use on this machine only."""
+    """Return whether this is a loopback address."""
     return address.startswith(("/ip4/127.", "/ip6/::1/"))

@@ -1,4 +1,4 @@
-"""What is wrong in a run file, with the line and what to write there."""
+"""Explains errors in a run file, with the line and a suggested fix."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ _MISSING: Final = "is required but missing"
 def explained(
     error: SchemaError, data: dict[str, Any], where: Callable[[str], str], folder: Path | None
 ) -> ConfigError:
-    """Turn the schema's complaint about a run file into one that a person can act on.
+    """Convert a run file's schema error into an actionable one.
 
     Args:
-      data: what the file says.
-      where: names the file, and the line of a key if it has one.
-      folder: of the file; None when there is none.
+      data: the file's parsed content.
+      where: returns the file name, with a key's line if known.
+      folder: the file's directory; None if there is no file.
     """
     table, _, key = error.path.rpartition(".")
     if error.problem == _MISSING and not table:
@@ -73,7 +73,7 @@ def _top_level() -> tuple[str, ...]:
 
 
 def _homes(key: str, data: dict[str, Any]) -> list[str]:
-    """Name the tables that know this key, in a run of this file's mode."""
+    """Return the tables that accept this key in the file's mode."""
     mode = data.get("mode", "pipeline")
     tables = dict(_tables())
     if isinstance(mode, str) and mode in TABLES:
@@ -86,7 +86,7 @@ def _homes(key: str, data: dict[str, Any]) -> list[str]:
 
 
 def _tables() -> dict[str, tuple[Any, ...]]:
-    """Return the keys that a run has at its top level, each with the shapes of its table; other values have none."""
+    """Return a run's top-level keys, each with its table's schemas; none for other values."""
     hints = typing.get_type_hints(RunSpec)
     found = {}
     for name, hint in hints.items():

@@ -1,4 +1,4 @@
-"""A trained model out of what `murmura export` wrote: to let it write, or to use it in a program. Loads torch."""
+"""Loads a model written by `murmura export`, for generation or use in a program. Loads torch."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Downloaded models, stored once under `models/HASH` in the state directory. Runs link to them.
 
-All functions take a run's folder, block, and raise OSError.
+All functions take a run's directory, block, and raise OSError.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from murmura.node.run.file_places import MODEL
 from murmura.swarm.huggingface.folder import PARTIAL_LIST
 
 FILE_LIST: Final = "model.files"
-"""In a run's folder: the list whose hash names the model."""
+"""In a run's directory: the file list whose hash identifies the model."""
 DOWNLOAD: Final = "model.partial"
 _MODELS: Final = "models"
 _SPARSE: Final = ".sparse"

@@ -1,4 +1,4 @@
-"""Whether a run is worth it: what so many machines get out of it in each mode, before anybody starts. Pure arithmetic."""
+"""Forecasts the throughput and cost of a run on N machines in each mode. Pure arithmetic."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ _DAY_S: Final = 86_400.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What a mode makes of some machines like this one."""
+    """The forecast for one mode on several machines like this one."""
 
     mode: str
     nodes: int
     samples_per_second: float
-    """All together."""
+    """The total over all machines."""
     times_one_machine: float
-    """Over what one machine trains that has the whole model and is alone."""
+    """The speedup over a single machine with the whole model."""
     seconds: float
-    """Until the run has done its steps."""
+    """The time to complete the run."""
     memory_bytes: int
-    """On each."""
+    """Per machine."""
     sent_bytes_per_day: float
-    """By each."""
+    """Per machine."""
 
 
 def in_other_modes(run: RunSpec) -> Iterator[RunSpec | str]:
-    """Yield the run as it is, then as other modes would train it; a sentence where one cannot."""
+    """Yield the run, then its equivalent in each other mode, or the reason why there is none."""
     yield run
     plain = {key: value for key, value in encode(run).items() if value is not None}
     del plain["table"]
@@ -60,9 +60,9 @@ def plan(
     """Forecast a run.
 
     Args:
-      rates: samples a second of this machine in each part that a sample passes.
-      alone: samples a second of this machine with the whole model.
-      upload_bytes_s: of each node.
+      rates: this machine's samples per second for each part that a sample passes through.
+      alone: this machine's samples per second with the whole model.
+      upload_bytes_s: the upload bandwidth per node.
     """
     info = info_of(run.mode)
     assert info.load is not None
@@ -105,7 +105,7 @@ def scaling_curve(run: RunSpec, nodes: int, machine: Machine) -> tuple[Scaling, 
 
 
 def with_scaling(fixed: Plan, row: Scaling, *, alone: float) -> Plan:
-    """Replace the figures that assume fixed batches and rounds."""
+    """Replace the estimates that assume fixed batches and rounds."""
     return replace(
         fixed,
         samples_per_second=row.samples_per_second,
@@ -122,7 +122,7 @@ def useful_nodes(curve: Sequence[Scaling]) -> int:
 
 
 def recommended(plans: Sequence[Plan]) -> Plan | None:
-    """Choose a mode: of those that are about as fast as the fastest, the one that sends least. None: one machine alone is faster."""
+    """Choose the mode with the least traffic among the nearly fastest; None if one machine is faster."""
     fastest = max((found.samples_per_second for found in plans), default=0.0)
     about = [found for found in plans if found.samples_per_second >= _ABOUT * fastest]
     best = min(about, key=lambda found: found.sent_bytes_per_day, default=None)
@@ -130,7 +130,7 @@ def recommended(plans: Sequence[Plan]) -> Plan | None:
 
 
 def _shared_out(rates: Sequence[float], nodes: int) -> float:
-    """Return the samples a second of so many machines, each with one part: the slowest part holds up all others."""
+    """Return the samples per second of `nodes` machines with one part each, set by the slowest part."""
     there = list(rates)
     for _ in range(nodes - len(rates)):
         slowest = there.index(min(there))

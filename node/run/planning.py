@@ -1,4 +1,4 @@
-"""Measures this machine for a run in each mode that can train it, and forecasts what many like it would do."""
+"""Benchmarks this machine for a run in each applicable mode, and forecasts N such machines."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from murmura.swarm.mode_info import Scaling
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """What `murmura plan` says."""
+    """The result of `murmura plan`."""
 
     alone_samples_per_second: float
-    """Of this machine, with the whole model."""
+    """This machine's throughput with the whole model."""
     plans: tuple[Plan, ...]
     """The run's own mode first."""
     impossible: tuple[str, ...]
-    """Why other modes cannot train it, or not with so many machines."""
+    """Why other modes cannot train the run, at all or with this many machines."""
     scaling: tuple[Scaling, ...] = ()
     """For 1, 2, 4, ... machines, if they share the run's work."""
     useful_nodes: int | None = None
@@ -44,7 +44,7 @@ class Planned:
 def plans(
     run: RunSpec, config: NodeConfig, *, nodes: int, upload_bytes_s: float, seconds: float
 ) -> Planned:
-    """Measure for about so many seconds in all, and forecast. Raises ConfigError. Loads torch."""
+    """Benchmark for about `seconds` in total, and forecast. Raises ConfigError. Loads torch."""
     if info_of(run.mode).load is None:
         raise ConfigError(f"there is no forecast for runs of mode {run.mode}")
     cap_library_threads(config.compute_threads)

@@ -23,5 +23,5 @@ def snapshot_path(paths: Paths) -> Iterator[Path]:
 
 
 def is_snapshot(path: Path) -> bool:
-    """Nobody keeps such an export, so it needs no advice on using it elsewhere."""
+    """Such an export is temporary, so it needs no advice on using it elsewhere."""
     return path.name == _NAME

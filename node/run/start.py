@@ -1,4 +1,4 @@
-"""`[start]` of a run file against this machine: what changes between the two runs, and whether the files fit."""
+"""Checks a run file's `[start]` locally: how the two runs differ, and whether the files fit."""
 
 from __future__ import annotations
 
@@ -18,10 +18,9 @@ from murmura.swarm.state.start import StartMissingError, checkpoints_for, whole_
 
 
 def start_lines(run: RunSpec, runs: Path) -> list[str]:
-    """Say what this run begins from. Loads torch when the whole checkpoint is here. Raises ConfigError when it cannot fit.
+    """Describe the run's starting checkpoint. Raises ConfigError if it is incompatible.
 
-    Args:
-      runs: the folder with one folder for each run.
+    Loads torch if the whole checkpoint is here. `runs` has one subdirectory per run.
     """
     start = run.start
     if start is None or run.phase_id != run.run_id:
@@ -54,7 +53,7 @@ def _run_here(folder: Path, run_id: RunID) -> RunSpec | None:
 
 
 def _plain(run: RunSpec) -> Any:
-    """Return a run under the names that its file has."""
+    """Return a run as plain data, with the run file's key names."""
     return msgpack.unpackb(run.canonical_bytes())
 
 

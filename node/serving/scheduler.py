@@ -15,7 +15,7 @@ _TOKENIZERS: Final = 2
 
 
 class QueueFullError(Exception):
-    """All places are taken."""
+    """The request queue is full."""
 
 
 class Scheduler:

@@ -34,9 +34,9 @@ class Source:
     model: LanguageModel
     name: str
     description: str
-    """Which weights answer."""
+    """Describes the weights in use."""
     folder: Path | None = None
-    """Of a Hugging Face model's tokenizer."""
+    """The directory of a Hugging Face model's tokenizer."""
     has_unused_template: bool = False
 
 

@@ -29,11 +29,11 @@ _SILENCE_S: Final = 30.0
 class Stages:
     paths: Paths
     run: RunSpec
-    """Its model folder has the config and tokenizer, but may lack weights."""
+    """Its model directory has the config and tokenizer, but may lack weights."""
     context: int
     vocabulary: int
     step: int
-    """Of the run, when it was opened."""
+    """The run's step when it was opened."""
 
     def session(self) -> StageSession:
         return StageSession(self.paths, self.vocabulary)
@@ -67,7 +67,7 @@ class StageSession:
 
     def __init__(self, paths: Paths, vocabulary: int) -> None:
         self.step: int | None = None
-        """Whose weights computed the last logits."""
+        """The step of the weights that computed the last logits."""
         self._vocabulary = vocabulary
         with ExitStack() as stack:
             self._control = stack.enter_context(open_control(paths))

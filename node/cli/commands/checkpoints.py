@@ -1,4 +1,4 @@
-"""`murmura checkpoints list|verify|export|delete`: what is on this node's disk. Needs no daemon, and disturbs none."""
+"""`murmura checkpoints list|verify|export|delete`. Works with or without a running daemon."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ def _loss_text(row: dict[str, Any]) -> str:
 
 
 def _starts(runs: list[StoredRun]) -> list[StartSpec]:
-    """Return, of each run, the steps that another run can begin from, newest first."""
+    """Return each run's steps from which another run can start, newest first."""
     starts: list[StartSpec] = []
     for run_id in dict.fromkeys(run.run_id for run in runs):
         same = [run for run in runs if run.run_id == run_id]
@@ -292,7 +292,7 @@ def _title(run: StoredRun) -> str:
 
 
 def _is_training(run: RunID, node: ChosenNode) -> bool:
-    """Tell whether the node of this state folder runs, and is in this run."""
+    """Return whether this state directory's node is running and in this run."""
     try:
         with node.connect() as client:
             return bool(client.call("status")["run"]["run_id"] == str(run))

@@ -1,4 +1,4 @@
-"""`murmura config`: what applies, where it comes from, and whether it is right."""
+"""`murmura config`: shows the effective settings and their origins, and validates them."""
 
 from __future__ import annotations
 

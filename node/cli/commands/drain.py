@@ -16,12 +16,12 @@ from murmura.node.modes import MODES, info_of
 from murmura.protocols.shown import shown
 
 DEADLINE_S_MAX = 3600.0
-"""The daemon takes no longer ones."""
+"""The longest deadline that the daemon accepts."""
 _NUMBER = re.compile(r"\d+")
 _SAVING = "draining: writing the last checkpoint"
 _POLL_S = 0.2
 _MARGIN_S = 10.0
-"""What a daemon may need beyond its deadline to save and to stop its children."""
+"""Time that a daemon may need beyond its deadline to save and to stop its children."""
 
 
 @click.command()
@@ -79,7 +79,7 @@ def _lost(end: ControlClient) -> dict[str, str]:
 
 
 def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
-    """The daemon closes this very connection when it leaves; until then it answers, and we say what it waits for."""
+    """Report what the daemon is waiting for until it closes this connection on exit."""
     timeout_s = drain_s + _MARGIN_S
     began_s = time.monotonic()
     said = {""}
@@ -108,7 +108,7 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
 
 
 def waits_for(report: dict[str, Any]) -> str:
-    """Say what a draining node waits for, from its status; empty when it only takes down what it is made of."""
+    """Describe what a draining node is waiting for; empty if it is only tearing down."""
     if report["life"]["state"] != "draining":
         return ""
     if report["life"].get("saving"):

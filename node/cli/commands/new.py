@@ -254,7 +254,7 @@ def _security(owner: PeerID | None, *, no_owner: bool, guests: bool) -> str:
 
 
 def model_on_disk(model: str) -> str:
-    """Return where the model is that somebody names, after fetching one of the Hugging Face hub. Raises ConfigError."""
+    """Return a model's local path, downloading a Hugging Face Hub model first. Raises ConfigError."""
     from murmura.node.errors import ConfigError
     from murmura.swarm.data.errors import DataError
     from murmura.swarm.huggingface.hub import download, is_hub_name
@@ -275,11 +275,11 @@ def kept_path(place: str, folder: Path, *, model: str = "") -> Path:
 
 
 def kept_run_file(place: str, folder: Path, *, model: str = "") -> Path:
-    """Return the run file for the text at a place, made once: the same command goes on with the same run. Raises NodeError.
+    """Return the text's run file, created once so that the same command resumes. Raises NodeError.
 
     Args:
-      folder: where such files are kept; private to the node.
-      model: a model folder, if that is to be trained.
+      folder: the node's private directory for generated run files.
+      model: the directory of the model to train, if any.
     """
     from murmura.node.amendments.keys import default_key, security_table
     from murmura.node.host.files import write_atomically

@@ -1,4 +1,4 @@
-"""`murmura pause`: the machine is wanted back."""
+"""`murmura pause`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 _NUMBER: Final = re.compile(r"\d+")
 _POLL_S: Final = 0.2
 WAIT_S: Final = 120.0
-"""The node takes at most a minute to hand over, or its `drain_s`; then it starts again."""
+"""The node takes at most a minute, or its `drain_s`, to hand over, and then restarts."""
 
 
 def seconds_of(text: str) -> float:
@@ -75,7 +75,7 @@ def command(
 
 
 def _wait_until_paused(node: ChosenNode) -> None:
-    """Ask until the node says so; in between it is away for a moment, since it starts anew."""
+    """Poll until the node reports being paused. It is briefly unreachable while it restarts."""
     began_s = time.monotonic()
     said = {""}
     while time.monotonic() - began_s < WAIT_S:

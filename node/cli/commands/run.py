@@ -132,9 +132,9 @@ def _flags(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _exit_now() -> NoReturn:
-    """End the process without taking the interpreter down in order: with torch loaded that takes seconds of a stop.
+    """Exit without interpreter finalization, which takes seconds once torch is loaded.
 
-    Nothing is lost: the daemon has closed what it had open, and logs are flushed here.
+    Nothing is lost: the daemon has closed its resources, and logs are flushed here.
     """
     flush_all()
     os._exit(exit_codes.OK)

@@ -1,4 +1,4 @@
-"""`murmura status`: of the node here, or of any node in the world."""
+"""`murmura status`, for the local node or a remote one."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def command(
 
 
 def _watch(connect_to_node: Callable[[], ControlClient]) -> int:
-    """Draw until Ctrl-C. Each turn connects anew: the daemon may have been started again."""
+    """Draw until Ctrl-C. Each refresh reconnects, since the daemon may have restarted."""
     from murmura.node.cli.watch import watch
 
     def ask() -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""`murmura top`: many nodes in one table, asked as a stranger asks."""
+"""`murmura top`: the public status of many nodes in one table."""
 
 from __future__ import annotations
 
@@ -81,13 +81,13 @@ def _live(asker: Asker, every_s: float) -> int:
 
 
 class Speed:
-    """Steps a minute of each node, from what it said before. A step that went back begins anew."""
+    """Estimates each node's steps per minute from its reports. Resets if the step decreases."""
 
     def __init__(self) -> None:
         self._first: dict[str, tuple[float, int]] = {}
 
     def saw(self, rows: Sequence[Row], now_s: float) -> dict[str, float]:
-        """Return by address what is known after this round."""
+        """Record a round of reports, and return the known speeds by address."""
         found = {}
         for row in rows:
             step = (row["status"] or {}).get("step")
@@ -102,7 +102,7 @@ class Speed:
 
 
 def table_lines(rows: Sequence[Row], speeds: dict[str, float]) -> list[str]:
-    """Return the table as plain lines; one look alone knows no speeds."""
+    """Return the table as plain lines. Speeds need more than one round."""
     lines = _grid(rows, speeds)
     if not speeds:
         speed = _COLUMNS.index("steps/min")
