@@ -1,1 +1,1 @@
-"""What is learned from: reading it, checking it, and cutting it between peers."""
+"""Training data: reading, validation and partitioning among peers."""

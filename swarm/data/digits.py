@@ -1,4 +1,4 @@
-"""The 1,797 handwritten digits of 8 x 8 pixels that come with scikit-learn: real data without a download."""
+"""scikit-learn's 1,797 handwritten 8 x 8 digits: real data that needs no download."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from murmura.swarm.data.images import Images, checked
 
 
 def read_digits() -> Images:
-    """Return the digits, their 17 shades of grey spread over 0 to 240. Raises DataError without scikit-learn."""
+    """Return the digits, with 17 grey levels scaled to 0-240. Raises DataError without scikit-learn."""
     try:
         from sklearn.datasets import load_digits
     except ImportError as error:

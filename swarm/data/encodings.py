@@ -1,6 +1,6 @@
-"""Which encoding a text is in: the one that it marks, the only one that it can be, or the one that the run names.
+"""Determines a text's encoding: from its BOM, as the only one possible, or from the run file.
 
-Nothing is guessed from how often letters occur. Such a guess differs between versions of the guesser, and with it the hash.
+There is no statistical detection, because its result, and so the hash, would vary between versions.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-"""The marks of UTF-32 come first: one of them begins with a mark of UTF-16."""
+"""UTF-32 BOMs come first, because one of them starts with a UTF-16 BOM."""
 _SAMPLES: Final = {
     "cp1252": "Western Europe",
     "cp1250": "Central Europe",
@@ -31,15 +31,15 @@ _SAMPLES: Final = {
     "gb18030": "Chinese",
     "mac-roman": "old Macs",
 }
-"""What a person is asked to choose from. The run takes some more."""
+"""The encodings suggested to the user. A run accepts a few more."""
 _WORD_BYTES_MAX: Final = 40
 
 
 def encodings_of(head: bytes, named: str = "") -> tuple[str, ...]:
-    """Return what a text that begins with `head` may be in: it is in the first that fits all of it.
+    """Return the candidate encodings of a text starting with `head`. The first that decodes it wins.
 
     Args:
-      named: what the run says of texts that are no Unicode.
+      named: The run's encoding for non-Unicode text.
     """
     for mark, encoding in _MARKS:
         if head.startswith(mark):
@@ -51,7 +51,7 @@ def encodings_of(head: bytes, named: str = "") -> tuple[str, ...]:
 
 
 def declared(label: str) -> str:
-    """Return the encoding that a web page calls `label`, empty when it is none of those that a run may name."""
+    """Return the encoding for a web page's charset label, or "" if runs do not support it."""
     name = label.strip().lower()
     # What browsers do: pages that say latin-1 or ASCII are in fact in the code page of Windows.
     if name in ("iso-8859-1", "latin1", "latin-1", "us-ascii", "ascii"):
@@ -66,7 +66,7 @@ def declared(label: str) -> str:
 
 
 def ways_to_read(raw: bytes, at: int) -> str:
-    """Say how the word at this place, which is no UTF-8, would read in each usual code page, so that a person can choose."""
+    """Show the non-UTF-8 word at this offset in each common code page, so the user can choose."""
     start = max(raw.rfind(b" ", 0, at), raw.rfind(b"\n", 0, at), at - _WORD_BYTES_MAX) + 1
     ends = [end for end in (raw.find(b" ", at), raw.find(b"\n", at)) if end > 0]
     word = raw[start : min([*ends, at + _WORD_BYTES_MAX])].strip()
@@ -82,7 +82,7 @@ def ways_to_read(raw: bytes, at: int) -> str:
 
 
 def _is_wide(low: bytes, high: bytes) -> bool:
-    """Tell whether these are the halves of Latin letters in UTF-16: of other scripts without a mark nobody can tell."""
+    """Return whether these bytes are Latin text in UTF-16. Other scripts need a BOM to be detected."""
     return (
         bool(low)
         and high.count(0) * 2 > len(high)

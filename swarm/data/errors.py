@@ -1,11 +1,11 @@
-"""How data can fail its user."""
+"""User-facing data errors."""
 
 from __future__ import annotations
 
 from typing import Final
 
 MEMORY_SHARE: Final = 4
-"""Text may take a half of what a node may take, and is there twice for a moment."""
+"""Text may use half of a node's memory limit, and is briefly in memory twice."""
 ENCODING_HINT: Final = "set its encoding with `murmura new PATH --encoding NAME > run.toml`"
 OWN_DATA_HINT: Final = (
     "Members can bring different text to a run from `murmura new PATH --own-data`"
@@ -22,9 +22,8 @@ class TooLargeError(DataError):
     """There is more text than this node has memory for."""
 
     def __init__(self, pattern: str, text_max: int) -> None:
-        """
-        Args:
-          text_max: bytes, the MEMORY_SHARE of what the node may take.
+        """Args:
+        text_max: The limit in bytes: the node's memory limit divided by MEMORY_SHARE.
         """
         super().__init__(
             f"the text at {pattern} is larger than the {text_max >> 20} MB allowed by"
@@ -33,7 +32,7 @@ class TooLargeError(DataError):
 
 
 class UnreadableError(Exception):
-    """One file cannot be read as text. The message goes on where the file's name ends: `is damaged`."""
+    """A file cannot be read as text. The message follows the file's name, as in `is damaged`."""
 
 
 class DataMismatchError(DataError):
@@ -42,9 +41,8 @@ class DataMismatchError(DataError):
     def __init__(
         self, *, where: str, expected: str, found: str, files: int, note: str = ""
     ) -> None:
-        """
-        Args:
-          note: what more there is to say, from a comma on.
+        """Args:
+        note: A suffix for the message, starting with a comma.
         """
         super().__init__(
             f"the text at {where} ({files} files) is not what this run trains on: its hash is {found}, "

@@ -1,4 +1,4 @@
-"""What a file is, by how it begins, and by its name where that does not tell. What cannot be read says what to do instead."""
+"""Detects a file's format from its first bytes, or else its name. Errors suggest an alternative."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from murmura.swarm.data.errors import UnreadableError
 Format: TypeAlias = Literal["plain", "csv", "jsonl", "json", "html", "docx", "pdf", "parquet"]
 
 HEAD_BYTES: Final = 8192
-"""Enough to tell what a file is. (Git looks for zero bytes as far.)"""
+"""Enough to detect the format. Git searches as far for zero bytes."""
 _PDF_MARK_WITHIN: Final = 1024
-"""Some programs write a few lines before it, and readers of PDF have always looked so far."""
+"""Some programs write a few lines before the PDF marker, and PDF readers search this far."""
 _GZIP: Final = b"\x1f\x8b"
 _PARQUET: Final = b"PAR1\x15"
 _MARKUP: Final = ("<!doctype html", "<html")
@@ -59,7 +59,7 @@ _BY_NAME: Final[dict[str, Format]] = {
 
 @contextmanager
 def opened(path: Path) -> Iterator[BinaryIO]:
-    """Open a file at its start, unpacked when it is a .gz. It can be searched, which is slow in a packed one."""
+    """Open a file, decompressing a .gz. The stream is seekable, though slowly if compressed."""
     with path.open("rb") as file:
         if file.peek(2)[:2] != _GZIP:
             yield file
@@ -69,12 +69,12 @@ def opened(path: Path) -> Iterator[BinaryIO]:
 
 
 def format_of(name: str, head: bytes, *, lists: bool = False) -> Format:
-    """Tell how a file is to be read. Raises UnreadableError when it is not.
+    """Return a file's format. Raises UnreadableError if it is unsupported.
 
     Args:
-      name: with its ending; that of a .gz says what is packed.
-      head: the first HEAD_BYTES, unpacked.
-      lists: whoever asks can read one JSON value, too.
+      name: The file name with its extension. For a .gz, the inner extension counts.
+      head: The first HEAD_BYTES, decompressed.
+      lists: Whether the caller can also read a single JSON value.
     """
     ending = PurePosixPath(name.lower().removesuffix(".gz")).suffix
     if lists and ending == ".json":

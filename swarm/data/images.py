@@ -1,4 +1,4 @@
-"""Labelled images from an `.npz` file: `x` (N, H, W) or (N, H, W, C) uint8, and `y` (N,) whole numbers from 0."""
+"""Labelled images in an `.npz` file: uint8 `x` (N, H, W) or (N, H, W, C), and integers `y` (N,) from 0."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import numpy.typing as npt
 from murmura.swarm.data.errors import DataError
 
 BYTES_MAX: Final = 8 << 30
-"""Unpacked. A file of a few kilobytes can unpack to anything."""
+"""Limit on the decompressed size, which a file of a few kilobytes can make arbitrarily large."""
 _HASH_BLOCK: Final = 1 << 20
 
 
@@ -36,10 +36,10 @@ class Images:
 
 
 def read_images(path: Path, *, sha256: str | None = None) -> Images:
-    """Read an `.npz` file. Raises DataError when it is not what its name promises.
+    """Read an `.npz` file. Raises DataError if it is invalid.
 
     Args:
-      sha256: of the file, in hex, which it must have.
+      sha256: The file's required hash, in hex.
     """
     if sha256 is not None and (found := hash_of(path)) != sha256:
         raise DataError(f"{path} is not the file this run trains on: its hash is {found}")
@@ -75,7 +75,7 @@ def hash_of(path: Path) -> str:
 
 
 def checked(x: npt.NDArray[Any], y: npt.NDArray[Any], where: str) -> Images:
-    """Check the arrays. Raises DataError that says what was found and what would be right."""
+    """Validate the arrays. Raises DataError stating what was found and what was expected."""
     if x.dtype != np.uint8:
         raise DataError(f"{where}: x must be uint8 (0 to 255), not {x.dtype}")
     if x.ndim not in (3, 4) or not x.size:

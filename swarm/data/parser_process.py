@@ -1,9 +1,9 @@
-"""A process that reads documents for us, since nobody can say what a damaged or malicious one does to its reader.
+"""Parses documents in a restricted subprocess, since they may be damaged or malicious.
 
-It has so much memory and so much time for each file, and may neither reach the network, nor start programs, nor write.
-`murmura config data` and each node that trains start it when the first such file comes, and end it with the last.
+The process has memory and per-file time limits, and may not use the network, run programs or write.
+`murmura config data` and each training node start it for the first such file and stop it after the last.
 
-We write a line of JSON for each file; it answers with frames, a kind and a length in front of each.
+Each request is a line of JSON. Responses are frames, prefixed with their kind and length.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from murmura.swarm.data.parsers import READERS
 from murmura.swarm.data.row_parsers import ROW_READERS
 
 MEMORY_MAX: Final = 1 << 30
-"""Bytes. The largest documents that people write take some hundred megabytes."""
+"""Bytes. The largest real documents need a few hundred megabytes."""
 FILE_CPU_S: Final = 600.0
-"""Of computing, for one file: a thousand pages take a minute on a slow machine. No reader is known to need more on purpose."""
+"""CPU time per file. 1,000 pages take a minute on a slow machine; no known valid file needs more."""
 _COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.data.parser_process")
 _FRAME: Final = struct.Struct("<cI")
 _TEXT, _END, _PROBLEM = b"t", b"e", b"p"
@@ -47,7 +47,7 @@ _FORBIDDEN: Final = (
 
 
 class Parser:
-    """Our side. Use it as a context; one thread at a time."""
+    """The parent's side. A context manager, for one thread at a time."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
@@ -66,7 +66,7 @@ class Parser:
     def pieces(
         self, path: Path, form: str, *, encoding: str = "", column: str = ""
     ) -> Generator[str]:
-        """Yield the text of one file. Who stops early ends the process: the next file gets a new one.
+        """Yield the text of one file. Stopping early ends the process; the next file starts a new one.
 
         Raises UnreadableError.
         """
@@ -123,7 +123,7 @@ def _read_frame(stream: IO[bytes]) -> tuple[bytes, bytes] | None:
 
 
 def main() -> None:
-    """Answer requests until the input ends, or the thread that reads our answers."""
+    """Serve requests until the input ends or the thread reading the responses exits."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_MAX, MEMORY_MAX))
@@ -163,7 +163,7 @@ def _write(answers: BinaryIO, kind: bytes, text: str) -> None:
 
 
 def _refuse(event: str, arguments: tuple[Any, ...]) -> None:
-    """Stop what no reader of text has to do, whatever a document asks for."""
+    """Block the operations that a text parser never needs, whatever a document requests."""
     writes = event == "open" and isinstance(arguments[1], str) and set(arguments[1]) & set("wax+")
     if writes or event.startswith(_FORBIDDEN):
         raise PermissionError(f"a document wants {event}")

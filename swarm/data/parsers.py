@@ -1,7 +1,7 @@
-"""Files whose text must be worked out: .docx, .html, .pdf, .parquet. Called in a process of its own (swarm.data.parser_process).
+"""Text extraction from .docx, .html, .pdf and .parquet. Runs in `swarm.data.parser_process`.
 
-Nothing in a document is followed or run: no entity, link, macro or script. Each reader yields text piece by piece, so that
-whoever has enough can stop. The libraries come with extras, and are imported when the first file needs them.
+No entity, link, macro or script is followed or executed. Readers yield text incrementally, so callers
+can stop early. The libraries come from extras and are imported on first use.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from murmura.swarm.data.tables import no_column
 
 _BLOCK: Final = 1 << 16
 _HTML_MAX: Final = 32 << 20
-"""Bytes of one page: it is in memory as a tree."""
+"""Maximum bytes per page, since it is held in memory as a tree."""
 _ARCHIVE_LIST_MAX: Final = 1 << 20
-"""Bytes of an archive's list of files, some ten thousand of them: it is in memory at once."""
+"""Maximum bytes of an archive's file list (tens of thousands of entries), which is loaded at once."""
 WORD_FOR_NOTHING: Final = 64 << 20
-"""Bytes of XML in a Word document that may hold no text. A packed file of a megabyte can have a gigabyte of them."""
+"""Bytes of text-free XML allowed in a Word document. A 1 MB archive can expand to 1 GB of it."""
 _WORD_PER_TEXT: Final = 1000
-"""Bytes of XML for each character: where every letter has a format of its own, there are some hundred."""
+"""Bytes of XML allowed per character. Formatting every letter separately takes a few hundred."""
 _TOKEN_MAX: Final = 1 << 20
-"""Bytes between two marks of XML: what is unpacked is read in blocks, and an attribute that never ends would be kept whole."""
+"""Maximum bytes between XML delimiters. An endless attribute would otherwise be buffered whole."""
 _ROWS_AT_ONCE: Final = 64
 
 
 def read_html(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
-    """Yield what a browser would show: no scripts, styles or markup; blocks stand on lines of their own."""
+    """Yield a page's visible text, without scripts, styles or markup, and one block per line."""
     try:
         from selectolax.lexbor import LexborHTMLParser
     except ImportError as error:
@@ -62,12 +62,12 @@ _HTML_BLOCKS: Final = (
     " h1, h2, h3, h4, h5, h6, header, hr, li, main, nav, ol, option, p, section, table, tr, ul"
 )
 _BREAK, _LINE, _BLANK, _TAB = "\x1c", "\x1d", "\x1e", "\x1f"
-"""Control characters that no page may have, in place of breaks that are meant: between blocks, in `pre`, between cells."""
+"""Control characters, invalid in HTML, that mark real breaks: between blocks, in `pre`, between cells."""
 _PROTECTED: Final = str.maketrans({"\n": _LINE, " ": _BLANK, "\t": _TAB, "\r": None})
 
 
 def _page(raw: bytes, encoding: str) -> str:
-    """Decode a page: by its mark, as UTF-8 if it is that, else as it declares, else as the run says."""
+    """Decode a page by its BOM, else as UTF-8, else by its declared charset, else by the run's."""
     found = re.search(
         rb"""<meta[^>]{0,200}charset\s*=\s*["']?\s*([\w.:-]{1,40})""", raw[:4096], re.IGNORECASE
     )
@@ -82,14 +82,14 @@ def _page(raw: bytes, encoding: str) -> str:
 
 
 def _laid_out(text: str) -> str:
-    """Make one blank of any run of blanks, and one line end of any run of breaks between blocks."""
+    """Collapse runs of whitespace to a space, and runs of block breaks to a newline."""
     text = re.sub(r"[ \t\n\r\f]+", " ", text)
     text = re.sub(f"(?: |{_TAB})*{_BREAK}[ {_BREAK}{_TAB}]*", "\n", text)
     return text.replace(_LINE, "\n").replace(_BLANK, " ").replace(_TAB, "\t").strip("\n ") + "\n"
 
 
 def read_docx(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
-    """Yield the text of a Word document, as it is with all its changes accepted; paragraphs are lines."""
+    """Yield a Word document's text with all tracked changes accepted, one paragraph per line."""
     _check_archive(file)
     with zipfile.ZipFile(file) as archive:
         names = [
@@ -105,11 +105,11 @@ def read_docx(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
 
 
 class _WordReader:
-    """Text out of WordprocessingML (ECMA-376, part 1, 17.3), by the events of a parser that keeps no tree."""
+    """Extracts text from WordprocessingML (ECMA-376, part 1, 17.3) with a streaming parser."""
 
     _SPOKEN: Final = {"tab": "\t", "br": "\n", "cr": "\n", "noBreakHyphen": "-"}
     _SKIPPED: Final = frozenset(("moveFrom", "Fallback"))
-    """What was moved away, and a second copy of a drawing's text for old programs."""
+    """The source of moved text, and the fallback copy of a drawing's text for old programs."""
 
     def __init__(self) -> None:
         self._parser = expat.ParserCreate(namespace_separator=" ")
@@ -125,7 +125,7 @@ class _WordReader:
         self._in_text = False
 
     def feed(self, block: bytes, *, last: bool = False) -> str:
-        """Return the text that this block ends. Raises UnreadableError."""
+        """Return the text completed by this block. Raises UnreadableError."""
         self._fed += len(block)
         if self._fed > WORD_FOR_NOTHING + _WORD_PER_TEXT * self._used:
             raise UnreadableError(f"has hardly any text in its first {self._fed >> 20} MiB")
@@ -166,7 +166,7 @@ class _WordReader:
 
 
 def _check_archive(file: BinaryIO) -> None:
-    """Look at how long an archive's list of files is, before the whole list is read."""
+    """Check the size of an archive's file list before it is read."""
     size = file.seek(0, 2)
     file.seek(max(0, size - (1 << 16) - 22))
     end = file.read((1 << 16) + 22)
@@ -202,7 +202,7 @@ def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
 
 
 def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
-    """Yield the text of every row, each with a zero byte behind it."""
+    """Yield the text of every row, each followed by a zero byte."""
     try:
         import pyarrow as pa
         from pyarrow import parquet
@@ -236,4 +236,4 @@ READERS: Final[dict[str, Callable[[BinaryIO, str, str], Iterator[str]]]] = {
     "parquet": read_parquet,
     "pdf": read_pdf,
 }
-"""By format: a file that can be searched, the run's encoding and column, and the pieces of its text."""
+"""By format: (seekable file, the run's encoding, the run's column) -> pieces of text."""

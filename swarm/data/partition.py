@@ -1,6 +1,6 @@
-"""Cutting labelled samples between peers. Everything here is pure: each peer computes the same cut by itself.
+"""Deterministic partitioning of labelled samples, so that every peer computes the same split.
 
-Python's own generator, since its streams are the same on every machine and in every version; numpy does not promise it.
+Uses Python's RNG, whose streams are stable across machines and versions. numpy does not promise that.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ Kind: TypeAlias = Literal["iid", "dirichlet"]
 
 
 def held_out_split(count: int, *, held_out: float, seed: int) -> tuple[list[int], list[int]]:
-    """Split samples 0 to count - 1 into those to train on and those that are never trained on. Neither is empty.
+    """Split samples 0 to count - 1 into non-empty training and validation sets.
 
-    Raises DataError when there are fewer than two.
+    Raises DataError if there are fewer than two.
     """
     if count < 2:
         raise DataError(f"training and validation need at least two samples; there are {count}")
@@ -30,15 +30,15 @@ def held_out_split(count: int, *, held_out: float, seed: int) -> tuple[list[int]
 def partition(
     labels: Sequence[int], *, kind: Kind, partitions: int, seed: int, alpha: float = 0.5
 ) -> list[list[int]]:
-    """Cut samples in parts whose sizes differ by one at most; return the indices in each, every index once.
+    """Return each partition's sample indices. Each index occurs once; sizes differ by at most one.
 
-    `dirichlet`: each partition draws a mixture of labels from Dirichlet(alpha), and its samples from that mixture while
-    there are any (Hsu, Qi, Brown 2019, arXiv:1909.06335). Equal sizes, so that no part is empty.
+    With `dirichlet`, each partition samples a label mixture from Dirichlet(alpha), and takes samples
+    from it while they last (Hsu, Qi, Brown 2019, arXiv:1909.06335). Equal sizes avoid empty parts.
 
     Args:
-      labels: of each sample.
+      labels: The label of each sample.
     Raises:
-      DataError: there are fewer samples than partitions.
+      DataError: There are fewer samples than partitions.
     """
     if len(labels) < partitions:
         raise DataError(

@@ -1,4 +1,4 @@
-"""Which files a pattern names: a file, a folder, or a glob. `{stdlib}` in it is the running interpreter's standard library."""
+"""Resolves a pattern: a file, directory or glob. `{stdlib}` is this interpreter's standard library."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _GLOB_CHARACTERS: Final = frozenset("*?[")
 
 
 def is_within(pattern: str, folders: Sequence[str]) -> bool:
-    """Tell whether all that a pattern can name lies in one of these folders, or in the standard library."""
+    """Return whether a pattern can match only within these directories or the standard library."""
     if ".." in Path(pattern).parts:
         return False
     root = _split(pattern)[0].resolve()
@@ -24,13 +24,13 @@ def is_within(pattern: str, folders: Sequence[str]) -> bool:
 
 
 def _folder(name: str) -> Path:
-    """A folder that is there is that one, also when it is called `Letters [2024]`: as a pattern that would be all beside it."""
+    """An existing directory is taken literally, even if its name is a glob, like `Letters [2024]`."""
     literal = Path(name).expanduser()
     return literal if literal.is_dir() else _split(name)[0]
 
 
 def taken_literally(pattern: str) -> str:
-    """Return a pattern for what is called so, when there is such a file or folder; else the pattern as it is."""
+    """Escape the pattern if a file or directory has exactly that name."""
     path = Path(pattern).expanduser()
     if not _GLOB_CHARACTERS & set(pattern) or not path.exists():
         return pattern
@@ -38,7 +38,7 @@ def taken_literally(pattern: str) -> str:
 
 
 def beside(pattern: str, folder: Path | None) -> str:
-    """Return a relative pattern as seen from this folder, if it names nothing from where we are, and something there; else empty."""
+    """Resolve a relative pattern against `folder` if it matches there but not here, else return ""."""
     if folder is None or pattern.startswith(("{stdlib}", "~")) or Path(pattern).is_absolute():
         return ""
     there = str(folder.absolute() / pattern)
@@ -46,7 +46,7 @@ def beside(pattern: str, folder: Path | None) -> str:
 
 
 def names_any(pattern: str) -> bool:
-    """Look no further than the first file: a pattern may name a whole machine."""
+    """Stop at the first match, because a pattern may cover the whole file system."""
     root, below = _split(taken_literally(pattern))
     try:
         return root.is_file() or any(path.is_file() for path in root.glob(below or "**/*"))
@@ -55,7 +55,7 @@ def names_any(pattern: str) -> bool:
 
 
 def files_of(pattern: str) -> Iterator[tuple[str, Path]]:
-    """Yield (name, path) sorted by name. Hidden files and compiled Python are nobody's text."""
+    """Yield (name, path) sorted by name, skipping hidden files and compiled Python."""
     root, below = _split(pattern)
     if not below and root.is_file():
         yield "", root  # one file: what it is called does not matter
@@ -75,7 +75,7 @@ def files_of(pattern: str) -> Iterator[tuple[str, Path]]:
 
 
 def _split(pattern: str) -> tuple[Path, str]:
-    """Split into the folder (or file) that is named and the glob below it, empty when there is none."""
+    """Split into the base directory (or file) and the glob below it, which may be empty."""
     expanded = pattern.replace("{stdlib}", sysconfig.get_path("stdlib"))
     parts = Path(expanded).expanduser().parts
     for index, part in enumerate(parts):
@@ -85,11 +85,11 @@ def _split(pattern: str) -> tuple[Path, str]:
 
 
 _CLUTTER: Final = frozenset(("desktop.ini", "thumbs.db", "ehthumbs.db", "icon\r", "__macosx"))
-"""What systems leave in folders, in lower case; hidden files never come so far."""
+"""Lowercase names of system-generated files. Hidden files are filtered out earlier."""
 
 
 def ordered(files: Iterable[tuple[str, Path]]) -> list[tuple[str, Path]]:
-    """Return (name, path) without what systems leave behind, in an order that is the same on every machine."""
+    """Return (name, path) without system-generated files, in a machine-independent order."""
     found = [
         # Macs take names apart into letters and accents, others keep them as they were typed.
         (unicodedata.normalize("NFC", name or path.name), name, path)
@@ -100,5 +100,5 @@ def ordered(files: Iterable[tuple[str, Path]]) -> list[tuple[str, Path]]:
 
 
 def _is_clutter(part: str) -> bool:
-    """Tell whether a system or an editor put this here: `~$letter.docx` says only that somebody has letter.docx open."""
+    """Return whether the OS or an editor created this, like the lock file `~$letter.docx`."""
     return part in _CLUTTER or part.startswith("~$") or part.endswith("~")

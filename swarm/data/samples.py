@@ -1,4 +1,4 @@
-"""Images as a model takes them: float32, standardised, split into what is trained on and what is not."""
+"""Images as model inputs: float32, standardised, and split into training and validation sets."""
 
 from __future__ import annotations
 

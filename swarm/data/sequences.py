@@ -37,7 +37,7 @@ class Sampler(Protocol):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Batching:
     seed: int
-    """Of the training order. Validation batches do not depend on it."""
+    """Seed of the training order. Validation batches do not depend on it."""
     context: int
     sequences: int
     """Per microbatch."""

@@ -1,6 +1,6 @@
-"""Texts that stand in the rows of a table: .csv and .jsonl, read row by row, so that a file may be of any length.
+"""Streams texts from the rows of .csv and .jsonl files of any length.
 
-Each text that is yielded ends with a zero byte, as files do in a run's text.
+Each yielded text ends with a zero byte, as files do in a run's text.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from typing import Any, Final, TextIO
 from murmura.swarm.data.errors import UnreadableError
 
 LINE_MAX: Final = 16 << 20
-"""Characters in one line or cell: a long book, and what one row may take of memory."""
+"""Maximum characters per line or cell. Fits a long book, and bounds a row's memory."""
 READ_MAX: Final = 1 << 30
-"""Characters that are read for nothing. A packed file of a megabyte can go on for so long without a text in it."""
+"""Characters that may be read without finding text. A compressed 1 MB file can expand to this."""
 _READ_PER_TEXT: Final = 1000
-"""Characters that may be read for each one of text: a table may have long columns that nobody asked for."""
+"""Characters that may be read per character of text, since unused columns may be long."""
 _HEADER_WITHIN: Final = 10
-"""Lines: spreadsheets write a title, blank rows or `sep=;` above the names of the columns."""
+"""Lines searched for the header. Spreadsheets put a title, blank rows or `sep=;` above it."""
 ROWS_WITHOUT: Final = 1000
-"""Some rows may lack a key. When so many do, and no other has a text, it is not the right one."""
+"""The key is considered wrong if this many rows lack it and no other row has text."""
 _BLOCK: Final = 1 << 16
 _ITEM: Final = re.compile(r"\{")
 _DELIMITERS: Final = ",;\t|"
@@ -42,7 +42,7 @@ def csv_texts(stream: TextIO, column: str) -> Iterator[str]:
 
 
 def csv_rows(lines: Lines, *columns: str) -> tuple[list[str], Iterator[list[str]]]:
-    """Return the names of a table's columns, with one of these among them, and its rows. Raises UnreadableError, the rows as well."""
+    """Return the header, which has one of these columns, and the rows. Both raise UnreadableError."""
     # A limit of the whole process, whose default of 128 kB is less than an article may have.
     csv.field_size_limit(LINE_MAX)
     first = list(itertools.islice(lines, _HEADER_WITHIN))
@@ -68,7 +68,7 @@ def _rows(
 
 
 def jsonl_texts(stream: TextIO, column: str) -> Iterator[str]:
-    """Yield the text under this key of every line's object; a line may be a text itself. Raises UnreadableError."""
+    """Yield each line's text under this key, or the line if it is a string. Raises UnreadableError."""
     lines = Lines(stream)
     without: dict[str, Any] | None = None
     for row in jsonl_rows(lines):
@@ -87,7 +87,7 @@ def jsonl_texts(stream: TextIO, column: str) -> Iterator[str]:
 
 
 def jsonl_rows(lines: Lines) -> Iterator[Any]:
-    """Yield what stands in each line. Raises UnreadableError."""
+    """Yield the JSON value of each line. Raises UnreadableError."""
     for line in lines:
         if not line.strip():
             continue
@@ -130,7 +130,7 @@ def no_column(column: str, names: Iterable[str]) -> UnreadableError:
 
 
 def _header(lines: list[str], columns: Sequence[str]) -> tuple[str, int, list[str]]:
-    """Find the row that names the columns: return the delimiter, how many lines stand above it, and the names."""
+    """Find the header, and return the delimiter, the number of lines above it and the column names."""
     rows: list[tuple[str, int, list[str]]] = [
         (delimiter, index, next(csv.reader([line], delimiter=delimiter), []))
         for delimiter in _DELIMITERS
@@ -150,17 +150,17 @@ def _place(header: list[str], column: str) -> int:
 
 
 class Lines:
-    """The lines of a file, within bounds.
+    """The lines of a file, with size limits.
 
     Args:
-      stream: opened with `newline=""`, so that line ends within a cell stay what they are.
+      stream: Opened with `newline=""`, which preserves line endings within cells.
     """
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
         self._read = 0
         self.number = 0
-        """Of the last line, from 1."""
+        """The 1-based number of the last line read."""
         self.used = 0
         """Characters of text that were found in them."""
 
@@ -180,7 +180,7 @@ class Lines:
         return line
 
     def block(self, size: int) -> str:
-        """Return the next so many characters, whatever lines they are in."""
+        """Return the next `size` characters, ignoring line boundaries."""
         text = self._stream.read(size)
         self._count(text)
         return text

@@ -1,1 +1,1 @@
-"""Causal language models of the `transformers` library, from folders that `save_pretrained` wrote (the extra `huggingface`)."""
+"""`transformers` causal language models, from `save_pretrained` directories (extra `huggingface`)."""

@@ -1,6 +1,6 @@
-"""Low-rank adapters (LoRA, arXiv:2106.09685): the model of a folder stays as it is, and a run trains small matrices beside its own.
+"""LoRA (arXiv:2106.09685): the base model is frozen, and the run trains low-rank adapters.
 
-They are kept as `peft` keeps them, so that others read them: a folder with `adapter_config.json` and `adapter_model.safetensors`.
+They are saved in `peft`'s format: `adapter_config.json` and `adapter_model.safetensors`.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ ADAPTER_CONFIG: Final = "adapter_config.json"
 ADAPTER_WEIGHTS: Final = "adapter_model.safetensors"
 _NAME: Final = "default"
 _PREFIX: Final = "base_model.model."
-"""Of the names in such a file, before those that the model itself has."""
+"""Prefix of the model's parameter names in such a file."""
 _MATRIX: Final = re.compile(r"\.lora_(embedding_)?[AB]\b")
 _SEED: Final = 0
-"""Adapters begin alike on all peers, also where these have seeds of their own: products of two that did not would have no mean."""
+"""Shared even by peers with their own seeds: differently initialized factors cannot be averaged."""
 _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
-"""What `peft` calls the settings of a run."""
+"""`peft`'s names for the run's settings."""
 _OTHER_KINDS: Final = (
     *("alpha_pattern", "layers_to_transform", "modules_to_save"),
     *("rank_pattern", "target_parameters", "trainable_token_indices", "use_dora", "use_rslora"),
@@ -51,10 +51,10 @@ _OTHER_KINDS: Final = (
 
 @offline()
 def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
-    """Freeze a model, and give it adapters that change nothing yet. Returns it. Raises DataError.
+    """Freeze a model, add adapters that are initially no-ops, and return it. Raises DataError.
 
     Args:
-      network: a model of `transformers`, or a stage of one. Its own parameters get other names.
+      network: A `transformers` model or a stage of one. Its parameters are renamed.
     """
     from peft import inject_adapter_in_model
 
@@ -88,7 +88,7 @@ def initialize_adapters(network: nn.Module) -> None:
 
 
 def linear_layers(network: nn.Module) -> tuple[str, ...]:
-    """Name the kinds of layers that adapters go to: all that multiply by a matrix, but for the output."""
+    """Return the names of the layers that get adapters: all linear layers except the output."""
     from transformers.pytorch_utils import Conv1D  # what GPT-2 calls a linear layer
 
     output = cast("Any", network).get_output_embeddings()
@@ -102,7 +102,7 @@ def linear_layers(network: nn.Module) -> tuple[str, ...]:
 
 @offline()
 def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -> nn.Module:
-    """Add what adapters have learned to the weights of their model, and return that, as it was built."""
+    """Merge the adapters into the model's weights, and return the model in its original structure."""
     from peft.tuners.lora import LoraModel
 
     if adapts_ends(network, adapters):
@@ -181,7 +181,7 @@ def save_adapters(
 
 
 def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
-    """Return the folder of the model beneath, and the adapters, of what `save_adapters` or `peft` wrote. Raises DataError."""
+    """Return the base model's directory and the adapters from `save_adapters` or `peft`. Raises DataError."""
     config = read_json(folder / ADAPTER_CONFIG)
     if config.get("peft_type") != "LORA" or any(config.get(key) for key in _OTHER_KINDS):
         raise DataError(f"the adapters in {folder} are of another kind: merge them with peft")

@@ -1,4 +1,4 @@
-"""A model of `transformers` as one that a run can train: built from a folder's config, with its weights or from the seed."""
+"""Builds a trainable `transformers` model from a directory, with its weights or from the seed."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ if TYPE_CHECKING:
     from transformers import PreTrainedConfig
 
 PREFIX: Final = "network."
-"""Of the parameters' names here, before those that `transformers` has for them."""
+"""Our prefix to the `transformers` parameter names."""
 WHOLE: Final = Cut(range(0), is_first=True, is_last=True)
-"""Holds both ends, and whatever is between them."""
+"""The whole model: both ends and all layers between them."""
 _ANSWERS_MIN: Final = 2.0**-12
-"""Tokens in a sequence, on average: fewer are not claimed by anybody whose data is right."""
+"""Minimum mean of answer tokens per sequence. No peer with valid data claims fewer."""
 
 
 class CausalLm(StageModule):
-    """A model, or one stage of it: what its first stage takes are tokens (B, T), what its last one gives logits (B, T, vocabulary).
+    """A model or one stage. The first takes tokens (B, T); the last returns logits (B, T, vocabulary).
 
     Args:
-      network: what is there of it.
+      network: The part of the model that this stage holds.
     """
 
     def __init__(self, network: nn.Module, cut: Cut = WHOLE) -> None:
@@ -67,7 +67,7 @@ class CausalLm(StageModule):
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,).
 
-        Of conversations (`swarm.data.sequences`) the mean of all these is that over the step's answer tokens.
+        For conversations (`swarm.data.sequences`), their mean is that over the step's answer tokens.
         """
         predicts = targets >= 0
         losses, _ = token_losses(self, predicts, targets[predicts].long(), **self._inputs(x))
@@ -84,7 +84,7 @@ def _tokens(x: Tensor) -> Tensor:
 
 
 def _share_of_answers(targets: Tensor) -> Tensor:
-    """Return by what to multiply each sequence's mean loss, (B,): 1 but for conversations."""
+    """Return the weight of each sequence's mean loss, (B,). It is 1 except for conversations."""
     first = targets[:, 0].int()
     answers = -first.view(torch.float32)
     return torch.where(first < 0, targets.size(1) / answers.clamp(min=_ANSWERS_MIN), 1.0)
@@ -99,12 +99,12 @@ def build_whole(
     files: int = 2,
     frozen_bits: int | None = None,
 ) -> CausalLm:
-    """Build a folder's model on the CPU. Without weights, it is drawn from the seed. Raises DataError.
+    """Build a directory's model on the CPU, from the seed if it has no weights. Raises DataError.
 
     Args:
-      tied: whether the embedding and the head are one matrix; None: as in the folder.
-      files: the run's `model.files`.
-      frozen_bits: freeze the weights and keep at most this many bits of each.
+      tied: Whether to tie the embedding and the head. None follows the model's config.
+      files: The run's `model.files`.
+      frozen_bits: Freeze the weights and keep at most this many bits of each.
     """
     config = open_config(folder, tied=tied)
     if not weight_files(folder, files):
@@ -143,7 +143,7 @@ def open_weights(
 
 
 def untie(network: Any) -> None:
-    """Give the output a matrix of its own, which begins as the embedding's."""
+    """Give the head its own matrix, initialized from the embedding."""
     output = network.get_output_embeddings()
     if output.weight is network.get_input_embeddings().weight:
         output.weight = nn.Parameter(output.weight.detach().clone())
@@ -152,7 +152,7 @@ def untie(network: Any) -> None:
 
 @offline()
 def count_parameters(config: PreTrainedConfig) -> int:
-    """Count a model's numbers without taking memory for them. Shared matrices count once."""
+    """Count a model's parameters without allocating them. Tied matrices count once."""
     return sum(parameter.numel() for parameter in outline(config).parameters())
 
 

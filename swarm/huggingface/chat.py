@@ -29,7 +29,7 @@ _BODY: Final = """\
 
 
 def has_template(folder: Path) -> bool:
-    """Tell whether a model folder says how conversations are written."""
+    """Return whether a model directory has a chat template."""
     settings = folder / "tokenizer_config.json"
     return (folder / TEMPLATE).exists() or (
         settings.exists() and bool(read_json(settings).get("chat_template"))

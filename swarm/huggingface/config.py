@@ -1,4 +1,4 @@
-"""A model's config, as data that somebody else may have written: nothing in it may name code, a device or a place to fetch from."""
+"""Loads an untrusted model config, which must not refer to code, a device or a download location."""
 
 from __future__ import annotations
 
@@ -43,10 +43,10 @@ def read_config(folder: Path) -> dict[str, Any]:
 
 @offline()
 def open_config(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig:
-    """Return the config of a model folder, for float32 and without dropout. Raises DataError.
+    """Return a model directory's config, set to float32 and without dropout. Raises DataError.
 
     Args:
-      tied: whether embedding and output are to be one matrix; None: as the folder has it.
+      tied: Whether to tie the embedding and the head. None keeps the config's setting.
     """
     from transformers import CONFIG_MAPPING
 
@@ -88,7 +88,7 @@ def for_training(value: Any, key: str = "") -> Any:
 
 
 def check_spec(config: PreTrainedConfig, spec: HuggingFaceSpec) -> None:
-    """Compare a config with what the run says of it, which others go by before they have the files. Raises DataError."""
+    """Check a config against the run's spec, which peers rely on before downloading. Raises DataError."""
     for key, value in counts_of(config).items():
         if getattr(spec, key) != value:
             raise DataError(

@@ -1,8 +1,8 @@
-"""Cutting any causal language model between its decoder layers.
+"""Splits any causal language model between its decoder layers.
 
-The model's own classes stay as they are: a stage keeps some of the layers, and is fed with activations in place of
-embeddings. Whether that gives what the whole model gives is not taken for granted: it is tried on a tiny copy that keeps
-every other value of the model's config.
+The model's classes are unchanged: a stage keeps some of the layers and takes activations in place of
+embeddings. Equivalence with the whole model is tested on a tiny copy that keeps every other value of
+the model's config.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _TINY_TOKENS: Final = 12
 _STAGES: Final = 3
 _WHOLE_MODES: Final = "(collective and gossip train it whole)"
 _TOLERANCE: Final = 1e-4
-"""Of the largest number. Equal cuts differ by rounding alone, in which order products are summed."""
+"""Relative to the largest value. A correct split differs only by rounding from summation order."""
 
 
 class _Nothing(nn.Identity):
@@ -45,7 +45,7 @@ class _Nothing(nn.Identity):
 
 
 def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
-    """Leave of a whole model what one stage has; its parameters keep their names. Raises DataError."""
+    """Reduce a whole model to one stage, keeping its parameter names. Raises DataError."""
     base = cast("Any", getattr(network, str(network.base_model_prefix), network))
     count = base.config.num_hidden_layers
     layers = {
@@ -101,7 +101,7 @@ def build_cut(
 @functools.lru_cache(maxsize=8)
 @offline()
 def check_cut(folder: Path) -> None:
-    """Compare the stages of a tiny copy with the whole, forwards and backwards. Raises DataError, which names the model."""
+    """Compare a tiny copy's stages with the whole, forward and backward. Raises DataError naming the model."""
     config = open_config(folder, tied=False)
     kind = config.model_type
     try:
@@ -177,7 +177,7 @@ def _cached_difference(config: PreTrainedConfig) -> float:
 
 
 def _difference(config: PreTrainedConfig) -> float:
-    """Return how far outputs and gradients of three stages are from those of the whole, relative to the largest number."""
+    """Return the output and gradient error of a three-stage split, relative to the largest value."""
     whole, stages, tokens = _trial(config)
     x, targets = tokens[:, :-1], tokens[:, 1:]
     wanted = _trained(whole, [whole], x, targets)

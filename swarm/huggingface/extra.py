@@ -1,4 +1,4 @@
-"""The libraries of the extra `huggingface`: what is said where they are missing, and how they keep quiet."""
+"""Guards for the `huggingface` extra: reports missing libraries and silences their output."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _ONE_AT_A_TIME: Final = threading.RLock()
 
 @contextmanager
 def needs_extra() -> Iterator[None]:
-    """Use the libraries of the extra in this block, or function. Raises DataError where one is missing.
+    """Context manager or decorator for using the extra's libraries. Raises DataError if one is missing.
 
-    One thread does at a time: they import each other in circles, of which a second thread would see half, and they change torch
-    for the moment in which they build a model.
+    Only one thread enters at a time: a second could see their circular imports half done, and they
+    temporarily patch torch while building a model.
     """
     with _ONE_AT_A_TIME:
         try:
@@ -33,7 +33,7 @@ def needs_extra() -> Iterator[None]:
 
 @contextmanager
 def quietly() -> Iterator[None]:
-    """Keep `transformers` from drawing bars and tables on a terminal; what is wrong is said by whoever asks it."""
+    """Suppress `transformers` progress bars and tables. Callers report errors themselves."""
     from transformers.utils import logging
 
     before, bars = logging.get_verbosity(), logging.is_progress_bar_enabled()

@@ -1,6 +1,6 @@
-"""What of a model folder belongs to a run: its config, its tokenizer and its weights, by hash. Neither torch nor transformers here.
+"""Hashes a model directory's config, tokenizer and weights, without importing torch or transformers.
 
-Nothing else of a folder is ever read: no code, and no weights that could hold code.
+Nothing else in the directory is read: no code, and no weight format that can contain code.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ GENERATION_CONFIG: Final = "generation_config.json"
 TOKENIZER: Final = "tokenizer.json"
 GGUF_SUFFIX: Final = ".gguf"
 PARTIAL_LIST: Final = "partial.files"
-"""Marks a folder with the weights of some pipeline stages only, and lists the complete model's files."""
+"""Marks a directory with only some stages' weights, and lists the complete model's files."""
 SPARSE_SUFFIX: Final = ".sparse"
-"""Of a weight file with holes, so that no other program loads it."""
+"""Suffix of a weight file with holes, so that no other program loads it."""
 _SMALL: Final = (
     *(CONFIG, TOKENIZER, GENERATION_CONFIG, "tokenizer_config.json"),
     *("special_tokens_map.json", "chat_template.jinja"),
 )
 _WEIGHTS: Final = re.compile(r"model(-\d{5}-of-\d{5})?\.safetensors")
 FILES: Final = (*_SMALL, "model.safetensors", "model-*.safetensors", "model.safetensors.index.json")
-"""All that is ever read of a folder, as patterns."""
+"""Patterns of all files that are ever read from a model directory."""
 TOKENIZER_EXTRAS: Final = (
     *("tokenizer.model", "tokenizer.model.v3", "spiece.model", "sentencepiece.bpe.model"),
     *("tekken.json", "vocab.json", "vocab.txt", "merges.txt", "added_tokens.json"),
@@ -57,15 +57,15 @@ def is_gguf(path: Path) -> bool:
 
 
 def folder_of(place: Path) -> Path:
-    """Return where a model that a person names has its folder: that of a GGUF file is beside it, under its name."""
+    """Return the directory of a user-specified model. A GGUF file's is next to it, with the same name."""
     return place.with_suffix("") if place.suffix == GGUF_SUFFIX else place
 
 
 def files_in(folder: Path, version: int = 1) -> tuple[NamedFile, ...]:
-    """Hash the files of a model folder that belong to a run: about 1 s per GB. Raises DataError.
+    """Hash the run's files in a model directory, at about 1 s per GB. Raises DataError.
 
     Args:
-      version: the run's `model.files`.
+      version: The run's `model.files`.
     """
     if not folder.is_dir():
         raise DataError(
@@ -127,7 +127,7 @@ def weight_files(folder: Path, version: int = 2, *, partial: bool = False) -> li
 
 
 def has_weights(folder: Path, version: int = 2) -> bool:
-    """Tell whether a model folder has weights, or only says how the model is built."""
+    """Return whether a model directory has weights, or only describes the architecture."""
     return bool(weight_files(folder, version, partial=True))
 
 
@@ -144,7 +144,7 @@ def small_files_among(names: Sequence[str]) -> list[str]:
 
 
 def check_files(folder: Path, sha256: str, version: int = 1) -> tuple[NamedFile, ...]:
-    """Return the files of a folder if they are those that a run names. Raises DataError."""
+    """Return a directory's files if they match the run's hash. Raises DataError."""
     is_partial = (folder / PARTIAL_LIST).exists()
     files = _partial_files(folder, sha256) if is_partial else files_in(folder, version)
     found = digest_of(files)
@@ -187,7 +187,7 @@ def read_json(path: Path) -> dict[str, Any]:
 
 
 def end_of_text(folder: Path) -> int | None:
-    """Return the token behind each text, as the model knows it; None when it has none."""
+    """Return the model's end-of-text token, or None if it has none."""
     return next(iter(end_tokens(folder)), None)
 
 

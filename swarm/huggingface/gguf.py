@@ -1,4 +1,4 @@
-"""A GGUF file, as llama.cpp and its kin have models, made into a folder that a run can train."""
+"""Converts a GGUF file, the format of llama.cpp, to a trainable model directory."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 @offline()
 def unpack_gguf(file: Path) -> Path:
-    """Return the model folder beside a file, which is written when it is not there yet: a minute or so. Raises DataError.
+    """Return the model directory next to a file, creating it if needed (about a minute). Raises DataError.
 
-    Weights become bfloat16, whose rounding is far finer than that of a file with four or eight bits for each.
+    Weights become bfloat16, whose rounding error is far below that of 4-bit or 8-bit quantization.
     """
     folder = folder_of(file)
     if folder.is_dir():

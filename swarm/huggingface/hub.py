@@ -1,4 +1,4 @@
-"""A model of the Hugging Face hub as a folder on this machine: for whoever types its name, and never for a run that names it."""
+"""Downloads Hugging Face Hub models, only for a name that the user typed and never one from a run."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
 
 
 def is_hub_name(place: str) -> bool:
-    """Tell whether this can only be a model of the hub, such as `distilbert/distilgpt2`: nothing here has that name."""
+    """Return whether this is a Hub name such as `distilbert/distilgpt2`, and not a local path."""
     return (
         _NAME.fullmatch(place) is not None
         and Path(place).suffix != GGUF_SUFFIX
@@ -32,9 +32,9 @@ def is_hub_name(place: str) -> bool:
 
 @needs_extra()
 def download(name: str) -> Path:
-    """Return the folder of a model, fetched if it is not in the hub's own cache yet. Raises DataError.
+    """Return a model's directory, downloading it unless it is in the Hub cache. Raises DataError.
 
-    Of its files only those that a run reads. Who needs a token or a mirror has them set for the hub's own tools.
+    Fetches only the files that a run reads. Tokens and mirrors come from the Hub's own settings.
     """
     from huggingface_hub import snapshot_download
 
@@ -54,7 +54,7 @@ def download(name: str) -> Path:
 
 
 def name_of(folder: Path) -> str | None:
-    """Return under which name the hub has a model folder, if it came from there."""
+    """Return the Hub name of a model directory, if it came from the Hub."""
     held = folder.resolve()  # models--owner--name/snapshots/revision
     kind, _, name = held.parent.parent.name.partition("--")
     return (
@@ -90,7 +90,7 @@ def _cache() -> Path:
 
 @needs_extra()
 def find_fetched(name: str) -> Path | None:
-    """Return the folder of a model of the hub that is on this machine already."""
+    """Return the directory of a Hub model that is already on this machine."""
     from huggingface_hub import snapshot_download
     from huggingface_hub.errors import HFValidationError
 

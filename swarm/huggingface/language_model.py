@@ -77,7 +77,7 @@ def renderer_of(chat: ChatFormat | TurnsSpec | None) -> Renderer | None:
 
 
 def template_renderer(folder: Path) -> Renderer:
-    """Return a renderer that executes the folder's Jinja template. Raises DataError."""
+    """Return a renderer that executes the directory's Jinja template. Raises DataError."""
     return partial(Template(load_tokenizer(folder)).write, prompt=True)
 
 

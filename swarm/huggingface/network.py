@@ -25,7 +25,7 @@ __all__ = ["PREFIX", "WHOLE", "CausalLm", "bare", "build", "build_whole", "count
 
 
 def build(spec: HuggingFaceSpec, cut: Cut, seed: int) -> CausalLm:
-    """Build a stage of the model that a run names, from the folder where this machine has it. Raises DataError."""
+    """Build a stage of the run's model from its local directory. Raises DataError."""
     folder = Path(spec.folder)
     if spec.lora is not None and not has_weights(folder, spec.files):
         raise DataError(f"{folder} has no weights, and adapters need a pretrained base model")

@@ -1,4 +1,4 @@
-"""A run's model folder and text against what the run says of them, before anything is trained."""
+"""Validates a run's model directory and text against its spec before training."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ _CONTEXT: Final = 256
 def describe(
     folder: Path, *, tied: bool | None = None, rank: int = 0, files: Literal[1, 2] = 1
 ) -> tuple[HuggingFaceSpec, bool]:
-    """Return what a run says of a model folder, and whether it has weights. Raises DataError.
+    """Return the spec of a model directory, and whether it has weights. Raises DataError.
 
     Args:
-      tied: False for a pipeline, whose first and last stage have a matrix each; None: as the folder has it.
-      rank: of adapters that are to be trained; 0: all of the model is.
-      files: the run's `model.files`.
+      tied: False for a pipeline, whose first and last stage each have a matrix. None follows the config.
+      rank: LoRA rank. 0 trains the whole model.
+      files: The run's `model.files`.
     """
     named = files_in(folder, files)
     if files > 1 and (name := name_of(folder)) and not has_weights(folder):
@@ -86,18 +86,18 @@ def stage_outline(spec: HuggingFaceSpec, cut: Cut) -> CausalLm:
 def open_tokens(
     spec: HuggingFaceSpec, data: TextSpec, *, path: str = "", kept_in: Path | None = None
 ) -> memoryview:
-    """Check the model's files, and return the run's text as tokens of its tokenizer. Raises DataError.
+    """Check the model's files, and return the run's tokenized text. Raises DataError.
 
     Args:
-      path: where the text is, if not where the run says.
-      kept_in: a folder that keeps the tokens for the next start.
+      path: Overrides the location of the text in the run file.
+      kept_in: A directory that caches the tokens for the next start.
     """
     folder = check_model(spec)
     return run_tokens(data, folder, vocabulary=spec.vocabulary, path=path, kept_in=kept_in)
 
 
 def check_model(spec: HuggingFaceSpec) -> Path:
-    """Verify the model's files and config against the run, and return its folder. Raises DataError."""
+    """Verify the model's files and config against the run, and return its directory. Raises DataError."""
     if not spec.folder:
         raise DataError(
             "this run's model is not on this machine: point the `model` setting (`murmura run --model DIR`) at it"

@@ -1,4 +1,4 @@
-"""A model folder that continues text, token by token."""
+"""Text generation from a model directory."""
 
 from __future__ import annotations
 
@@ -44,17 +44,17 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class TokenTextModel:
-    """A model with its tokenizer, ready to use: the same methods as `swarm.inference.text_model.TextModel`.
+    """A model and its tokenizer, with the same methods as `swarm.inference.text_model.TextModel`.
 
     Args:
-      module: maps (N, T) tokens to (N, T, vocabulary) logits of the token that follows each.
-      context: tokens that it sees at once.
-      end: the token behind each text.
-      run, step: where it comes from; empty for a folder that is not of a run.
-      turns, chat: the format in which it has learned to answer; its prompts are then questions.
-      stops: further tokens that end the text.
-      processors: adjust the logits, as the model's generation config asks.
-      folder: where its tokenizer comes from.
+      module: Maps (N, T) tokens to (N, T, vocabulary) next-token logits.
+      context: Context length in tokens.
+      end: The end-of-text token.
+      run, step: The run and step that it was exported from. Empty for other models.
+      turns, chat: The chat format that it was trained with. Prompts are then questions.
+      stops: Additional stop tokens.
+      processors: Logits processors from the model's generation config.
+      folder: The tokenizer's directory.
     """
 
     module: CausalLm
@@ -77,7 +77,7 @@ class TokenTextModel:
         temperature: float = TEMPERATURE,
         seed: int | None = None,
     ) -> str:
-        """Return the prompt and how the model goes on with it, as `written` does."""
+        """Return the prompt followed by the continuation from `written`."""
         return prompt + "".join(
             self.written(prompt, length=length, temperature=temperature, seed=seed)
         )
@@ -115,7 +115,7 @@ class TokenTextModel:
 
 
 def open_folder(folder: Path) -> TokenTextModel:
-    """Return the model of a folder that `murmura export`, `save_pretrained` or `peft` wrote. Raises DataError."""
+    """Load a directory written by `murmura export`, `save_pretrained` or `peft`. Raises DataError."""
     about = read_json(folder / ABOUT) if (folder / ABOUT).is_file() else {}
     step = about.get("step")
     try:
@@ -152,7 +152,7 @@ def _load(folder: Path) -> CausalLm:
 def writer_of(
     module: CausalLm, folder: Path, *, chat: ChatFormat | TurnsSpec | None = None
 ) -> TokenTextModel:
-    """Return a model that is here already, with the tokenizer of its folder. Raises DataError."""
+    """Wrap an already loaded model with its directory's tokenizer. Raises DataError."""
     tokenizer = load_tokenizer(folder)
     turns = chat if isinstance(chat, TurnsSpec) else None
     return TokenTextModel(

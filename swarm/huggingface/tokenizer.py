@@ -1,4 +1,4 @@
-"""Load a model's tokenizer as `transformers` does, from files that may come from a stranger.
+"""Load a model's tokenizer as `transformers` does, from untrusted files.
 
 `tokenizer.json` alone is not enough: the library's tokenizer classes change its settings.
 """
@@ -27,7 +27,7 @@ _CLASS: Final = re.compile(r"\w+Tokenizer(Fast)?|TokenizersBackend")
 
 @offline()
 def load_tokenizer(folder: Path) -> Any:
-    """Return the folder's `AutoTokenizer`. Its chat template is read, not executed. Raises DataError."""
+    """Return the directory's `AutoTokenizer`. Its chat template is read, not run. Raises DataError."""
     from transformers import AutoTokenizer
 
     check_tokenizer(folder / TOKENIZER)

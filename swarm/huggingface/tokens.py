@@ -1,8 +1,8 @@
-"""The run's text as tokens: made once, kept in a file, and mapped into memory, so that text may be larger than that.
+"""Tokenizes the run's text once into a memory-mapped file, so the text may be larger than memory.
 
-A file holds int32 tokens one after the other, and behind each text the model's own end of text. Of conversations only the
-answers are learned: a token x of anything else stands there as -1 - x. It is named by what it was made of, so whatever changes
-makes another one.
+The file has int32 tokens, with the model's end-of-text token after each text. In conversations only
+answers are learned, and any other token x is stored as -1 - x. The file is named after its inputs, so
+any change creates a new one.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ if TYPE_CHECKING:
 Buffer: TypeAlias = "bytes | mmap.mmap"
 
 _FORMAT: Final = 1
-"""Raised when the same text would give other tokens."""
+"""Increment it when the same text would produce different tokens."""
 _BLOCK_BYTES: Final = 16 * 1024
-"""Longer texts are cut, between lines if it can be: a tokenizer takes a hundred times the memory of its text."""
+"""Longer texts are split, between lines if possible: tokenizing takes 100 times the text's memory."""
 _BLOCKS_AT_ONCE: Final = 64
 _MARKS: Final = re.compile(f"([{ANSWER}{ANSWER_END}])")
 
 
 def open_tokenizer(folder: Path) -> Tokenizer:
-    """Return a folder's tokenizer, which is data and no code. Raises DataError."""
+    """Return a directory's tokenizer, which is pure data. Raises DataError."""
     with needs_extra():
         from tokenizers import Tokenizer
     check_tokenizer(folder / TOKENIZER)
@@ -68,9 +68,9 @@ def run_tokens(
     """Return the run's text as a view of int32. Raises DataError.
 
     Args:
-      model: the folder with the tokenizer.
-      path: where the volunteer keeps the text, if not where the run says.
-      kept_in: a folder that keeps the tokens for the next time.
+      model: The tokenizer's directory.
+      path: Overrides the location of the text in the run file.
+      kept_in: A directory that caches the tokens for the next start.
     """
     tokenizer, end = TokenizerProcess(open_tokenizer(model)), end_of_text(model)
     cut = _blocks
@@ -127,7 +127,7 @@ class Block(NamedTuple):
 
     text: str
     is_last: bool
-    """A text ends behind it."""
+    """Whether this block ends a text."""
     is_learned: bool = True
 
 
@@ -145,7 +145,7 @@ def _blocks(text: Buffer) -> Iterator[Block]:
 
 
 def _blocks_of_chats(text: Buffer) -> Iterator[Block]:
-    """Cut each conversation where what is learned begins and ends."""
+    """Split each conversation at the boundaries of its learned spans."""
     is_learned = False
     for block in _blocks(text):
         for piece in _MARKS.split(block.text):
@@ -157,7 +157,7 @@ def _blocks_of_chats(text: Buffer) -> Iterator[Block]:
 
 
 def _place_to_cut(text: Buffer, low: int, high: int) -> int:
-    """Return the last place in this range behind a line, else before a space, else between two letters."""
+    """Return the last split point in this range: after a line, else before a space, else between letters."""
     if (line := text.rfind(b"\n", low, high)) >= 0:
         return line + 1
     if (space := text.rfind(b" ", low, high)) >= 0:

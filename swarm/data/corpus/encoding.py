@@ -20,7 +20,7 @@ from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
 
 class Encoder(Protocol):
     typecode: str
-    """Of the arrays that it returns."""
+    """Type code of the returned arrays."""
     start: tuple[int, ...]
     """Precedes every sequence of plain text."""
 

@@ -103,7 +103,7 @@ class WindowSampler:
 
 
 class _Ring:
-    """Passages joined end to end. Each pass cuts the ring into windows at a new offset."""
+    """Passages concatenated into a ring. Each pass splits it into windows at a new offset."""
 
     def __init__(self, text: memoryview, passages: Sequences, context: int) -> None:
         self._text = text

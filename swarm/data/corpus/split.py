@@ -1,4 +1,4 @@
-"""Cut stored examples into sequences, and divide these into training and validation data."""
+"""Split stored examples into sequences, and divide these into training and validation data."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def _passage_bytes(store: Store) -> int:
 def _sequences(
     store: Store, start_tokens: int, context: int, stable: SplitSpec | None
 ) -> Iterator[Entry]:
-    """Truncate conversations to the context, and cut documents into equal pieces that fit it."""
+    """Truncate conversations to the context, and split documents into equal pieces that fit it."""
     tokens, piece_max = store.tokens, max(1, context - start_tokens)
     if tokens.itemsize == 1:  # byte models draw their windows from longer passages
         piece_max = max(context, stable.passage_bytes if stable else _passage_bytes(store))

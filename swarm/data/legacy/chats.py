@@ -1,9 +1,9 @@
-"""Conversations in the rows of tables, in the forms that people have them, as text with the answers marked.
+"""Converts conversations in common table formats to text with the answers marked.
 
-| a row has | for example |
-|---|---|
-| `messages` or `conversations`: a list with who speaks and what | `{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello."}]}` |
-| a question and an answer, under one of their usual names | `question;answer`, `instruction, input, output` |
+A row has one of:
+- `messages` or `conversations`: a list of turns such as `{"role": "user", "content": "Hi"}`.
+- A question and an answer under common names, such as `question;answer` or
+  `instruction, input, output`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from murmura.swarm.data.formats import Format
 from murmura.swarm.data.tables import ROWS_WITHOUT, Lines, csv_rows, json_rows, jsonl_rows
 
 ANSWER: Final = "\x02"
-"""Begins what a model is to learn, in the text of a run on conversations."""
+"""Marks the start of a learned span in the text of a run on conversations."""
 ANSWER_END: Final = "\x03"
 _MARKS: Final = dict.fromkeys(map(ord, ("\0", ANSWER, ANSWER_END)))
 
@@ -35,7 +35,7 @@ ANSWERS: Final = ("answer", "output", "response", "completion", "assistant")
 
 
 def chat_texts(stream: TextIO, form: Format, turns: TurnsSpec) -> Iterator[str]:
-    """Yield the conversations of a file, each with a zero byte behind it. Raises UnreadableError."""
+    """Yield a file's conversations, each followed by a zero byte. Raises UnreadableError."""
     lines = Lines(stream)
     for row in _rows(lines, form):
         if found := conversation_in(row):
@@ -65,7 +65,7 @@ def _rows(lines: Lines, form: Format) -> Iterator[Any]:
 
 
 def conversation_in(row: Any) -> list[tuple[Role, str]]:
-    """Return who says what in a row: maybe the system first, then questions and answers in turn. Empty where there is none."""
+    """Return a row's turns, if any: an optional system message, then alternating questions and answers."""
     if not isinstance(row, dict):
         return []
     cells = {str(key).strip().casefold(): value for key, value in row.items()}
@@ -92,7 +92,7 @@ def _spoken(items: Iterable[Any]) -> Iterator[tuple[Role, str]]:
 
 
 def _text(value: Any) -> str:
-    """Return a text, or those within a list of parts, as some programs write it."""
+    """Return a string, or the text of a list of content parts."""
     if isinstance(value, list):
         parts = (part.get("text") if isinstance(part, dict) else part for part in value)
         return "\n\n".join(filter(None, map(_text, parts)))
@@ -100,7 +100,7 @@ def _text(value: Any) -> str:
 
 
 def _in_turn(spoken: Iterable[tuple[Role, str]]) -> list[tuple[Role, str]]:
-    """Join what one says in a row, and leave out what answers nothing or is not answered."""
+    """Merge consecutive turns of one role, and drop unpaired questions and answers."""
     found: list[tuple[Role, str]] = []
     for who, text in spoken:
         if not text or (who == "system" and found) or (who == "assistant" and not _asked(found)):
@@ -119,7 +119,7 @@ def _asked(found: list[tuple[Role, str]]) -> bool:
 
 
 def marked_text(conversation: Iterable[tuple[Role, str]], turns: TurnsSpec) -> str:
-    """Write a conversation as the model reads it, with a mark on each side of what it is to learn."""
+    """Render a conversation as model input, with markers around each learned span."""
     written, between = "", turns.opening
     for who, text in conversation:
         if who == "system":
@@ -132,7 +132,7 @@ def marked_text(conversation: Iterable[tuple[Role, str]], turns: TurnsSpec) -> s
 
 
 def question_in(text: str, turns: TurnsSpec) -> str:
-    """Return the last question of a conversation that goes until its answer begins."""
+    """Return the last question of a conversation that ends where its answer starts."""
     asked = text.removesuffix(turns.answer)
     before = (turns.question, turns.opening, turns.after_system)
     return min((asked.rpartition(mark)[2] for mark in before if mark), key=len, default=asked)

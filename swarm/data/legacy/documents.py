@@ -1,9 +1,9 @@
-"""The text of files as people have them: Word, web pages, PDF, tables, and plain text in any encoding, packed or not.
+"""Extracts text from Word, HTML, PDF, tables and plain text in any encoding, compressed or not.
 
-The run's text is that of each file in UTF-8 with one line feed between lines, a zero byte behind each, cut off at `bytes_max`;
-the hash is of exactly that. So two people whose copies differ in encoding, line ends, packing or names have the same.
-Letters that can be written in two ways (é, or e with an accent) stay as they are: which of them are the same differs between
-versions of Python.
+The run's text, which is also what is hashed, is each file's text in UTF-8 with LF line endings and a
+trailing zero byte, truncated at `bytes_max`. Copies that differ in encoding, line endings, compression
+or file names therefore match. Unicode is not normalized (é versus e with a combining accent), because
+normalization differs between Python versions.
 """
 
 from __future__ import annotations
@@ -36,33 +36,33 @@ from murmura.swarm.data.places import files_of, ordered, taken_literally
 from murmura.swarm.data.tables import csv_texts, jsonl_texts
 
 _END: Final = b"\0"
-"""Behind each text, as in runs of raw text: a model that writes begins with it."""
+"""Follows each text, as in runs on raw text. Generation starts from it."""
 
 
 @dataclass(frozen=True, slots=True)
 class TakenFile:
-    """A file that gives text."""
+    """A file that yielded text."""
 
     name: str
-    """Below the folder that was named; of a single file, its own."""
+    """Path relative to the given directory, or the file name for a single file."""
     bytes: int
-    """Of text that is used."""
+    """Size of the text used."""
     sha256: str
-    """Of that text: two people see which of their files differ."""
+    """Hash of that text, which lets users find which of their files differ."""
 
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """A file that gives none."""
+    """A file that yielded no text."""
 
     name: str
     cause: str
-    """Goes on where the name ends."""
+    """The reason, phrased to follow the file's name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Documents:
-    """What was found at a place."""
+    """The result of reading a pattern."""
 
     data: bytes
     """Empty when it was written to a file."""
@@ -83,14 +83,14 @@ def read_documents(
     turns: TurnsSpec | None = None,
     into: BinaryIO | None = None,
 ) -> Documents:
-    """Read the text of what the pattern names, at most `bytes_max` bytes of it. Raises DataError when there is none.
+    """Read up to `bytes_max` bytes of text from the matching files. Raises DataError if there is none.
 
     Args:
-      memory_max_bytes: what this node may take in all.
-      encoding: of texts that are no Unicode.
-      column: of tables.
-      turns: only conversations are read, and this stands around their texts.
-      into: takes the text, so that no more than one file's is in memory. Its OSError is the caller's.
+      memory_max_bytes: This node's total memory limit.
+      encoding: Encoding of non-Unicode text.
+      column: The column to read from tables.
+      turns: Read only conversations, with this markup around each turn.
+      into: Receives the text, so only one file's is in memory. Its OSError propagates.
     """
     if not pattern.strip():
         raise DataError("empty pattern: pass a file, directory or glob")
@@ -130,10 +130,10 @@ def read_documents(
 def _text_of(
     parser: Parser, path: Path, most: int, encoding: str, wanted: str | TurnsSpec
 ) -> bytes:
-    """Return the text of one file with a zero byte behind it, cut off at `most` bytes. Raises UnreadableError.
+    """Return a file's text plus a zero byte, truncated at `most` bytes. Raises UnreadableError.
 
     Args:
-      wanted: of tables: a column, or conversations.
+      wanted: What to read from tables: a column or conversations.
     """
     try:
         with opened(path) as file:
@@ -182,7 +182,7 @@ def _decoded(
 
 
 def _cut(pieces: Iterable[str], most: int) -> bytes:
-    """Put text together with one line feed per line, as far as it is used."""
+    """Join the pieces with LF line endings, up to the size limit."""
     newlines = io.IncrementalNewlineDecoder(None, translate=True)
     text = bytearray()
     for piece in pieces:

@@ -40,13 +40,12 @@ class Dataset:
         held_out: float,
         answers_of: tuple[int, int] | None = None,
     ) -> None:
-        """
-        Args:
-          text: bytes, or a view of int32 tokens.
-          sequences: in a batch.
-          context: tokens in a sequence.
-          held_out: share of the text, at its end.
-          answers_of: the text is conversations; so many batches are a step, and so many an evaluation.
+        """Args:
+        text: Bytes, or a view of int32 tokens.
+        sequences: Sequences per batch.
+        context: Tokens per sequence.
+        held_out: Fraction of the text, at its end, used for validation.
+        answers_of: For conversations, the number of batches per step and per evaluation.
         """
         self._text = text
         self._dtype = "int32" if isinstance(text, memoryview) else "uint8"
@@ -55,7 +54,7 @@ class Dataset:
         self._context = context
         self._answers_of = answers_of
         self._counted: tuple[tuple[bytes, int], float] | None = None
-        """Answer tokens of a sequence on average, for the last step that was asked for."""
+        """Cached mean of answer tokens per sequence, for the last requested step."""
         held_out_tokens = int(len(text) * held_out)
         self.training_range = range(len(text) - held_out_tokens)
         self.held_out_range = range(len(text) - held_out_tokens, len(text))
@@ -71,7 +70,7 @@ class Dataset:
         return self._batch(b"training", self.training_range, step, index)
 
     def held_out_batch(self, index: int) -> TokenBatch:
-        """Return held-out microbatch `index`: the same ones at every step, so that losses can be compared."""
+        """Return validation microbatch `index`. It is the same at every step, so losses are comparable."""
         return self._batch(b"held-out", self.held_out_range, 0, index)
 
     def _batch(self, purpose: bytes, part: range, step: int, index: int) -> TokenBatch:

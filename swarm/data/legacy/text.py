@@ -1,8 +1,8 @@
-"""Which text a run trains on: files found by a pattern, in a fixed order, with one hash. No torch here.
+"""Reads a run's text from the files matching a pattern, in a fixed order, with one hash. Torch-free.
 
-How files are read goes by the run's kind of data. `documents` are read by swarm.data.documents; `text` is read here, as raw
-bytes: the files' contents in the order of their names, each followed by one zero byte, cut off at `bytes_max`. Names are
-relative to the folder the pattern names, so the hash is the same wherever the files lie.
+`swarm.data.legacy.documents` reads the `documents` kind. `text` is read here as raw bytes: the files in
+name order, each followed by a zero byte, truncated at `bytes_max`. Names are relative to the pattern's
+directory, so the hash does not depend on the files' location.
 """
 
 from __future__ import annotations
@@ -32,19 +32,19 @@ _READ_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """What a pattern names."""
+    """The text that a pattern matches."""
 
     data: bytes
     sha256: str
-    """Hex. Of raw text over every file's name and used contents, each with its length in front; of documents over `data`."""
+    """Hex. Raw text hashes each file's length-prefixed name and used contents; documents hash `data`."""
     files: int
 
 
 def read_text(pattern: str, *, bytes_max: int, memory_max_bytes: int | None = None) -> Text:
-    """Read what the pattern names, at most `bytes_max` bytes of it. Raises DataError when there is nothing to read.
+    """Read up to `bytes_max` bytes from the matching files. Raises DataError if there are none.
 
     Args:
-      memory_max_bytes: what this node may take in all. Text is in memory twice while it is put together, and may take half.
+      memory_max_bytes: This node's memory limit. The text, briefly held twice, may use half of it.
     """
     if not pattern.strip():
         raise DataError("empty pattern: pass a file, directory or glob")
@@ -80,10 +80,10 @@ def read_run_text(
     memory_max_bytes: int | None = None,
     into: BinaryIO | None = None,
 ) -> Text:
-    """Read the run's text, from `path` where the volunteer keeps it elsewhere. Raises DataError, DataMismatchError.
+    """Read the run's text, from `path` if given. Raises DataError, DataMismatchError.
 
     Args:
-      into: takes the text; its OSError is the caller's. Only `documents` are then read without having them all in memory.
+      into: Receives the text; its OSError propagates. Only `documents` are streamed into it.
     """
     where = path or spec.pattern
     if isinstance(spec, DocumentsSpec) and (kept := _as_it_is(Path(where), spec, into)):
@@ -112,7 +112,7 @@ def read_run_text(
 
 
 def _as_it_is(path: Path, spec: DocumentsSpec, into: BinaryIO | None) -> Text | None:
-    """Return the content of a file that is the run's whole text already, as members send it; None for any other."""
+    """Return a file's content if it is the run's complete text, as members send it, else None."""
     try:
         if not path.is_file() or path.stat().st_size > spec.bytes_max:
             return None
@@ -133,7 +133,7 @@ def _as_it_is(path: Path, spec: DocumentsSpec, into: BinaryIO | None) -> Text | 
 
 
 def _differing(found: Documents) -> str:
-    """Say how two people find out which of their files differ."""
+    """Explain how two users can find out which of their files differ."""
     said = "; `murmura config data PATH --files` on both machines shows which file differs"
     if not found.left_out:
         return said
