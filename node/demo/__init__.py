@@ -1,9 +1,9 @@
-"""The main job a person runs: nodes on this machine train a model, some are killed, one joins, and it all adds up.
+"""The end-to-end demo: local nodes train a model, some are killed, one joins, the result is checked.
 
-main            dispatch to the scenario of a mode, and what surrounds every one of them
-scenarios/      one per mode: the story, its faults, its proof and its bounds
-cluster         what one look at all nodes found
-comparison_process   a process that trains and tests for comparison
-watching        starts nodes, looks at them, waits for what can be observed
-screen          progress, for a terminal or for a log
+main                dispatch to a mode's scenario, and the setup common to all
+scenarios/          one per mode: its steps, faults, checks and bounds
+cluster             a snapshot of all nodes
+comparison_process  a subprocess that trains and evaluates the baseline
+watching            starts and polls nodes, and waits for observable conditions
+screen              progress output for a terminal or a log
 """

@@ -1,6 +1,6 @@
-"""What one look at the demo's nodes found. Pure: plain values made from what `murmura status` says.
+"""Snapshots of the demo's nodes. Pure: plain values built from `murmura status`.
 
-What all modes say is here; a scenario adds what it needs of its mode by a Snapshot and a Cluster of its own.
+This module has the fields common to all modes. Scenarios extend Snapshot and Cluster for theirs.
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ _KEY: Final = "key"
 
 
 def told(key: str, default: Any = None) -> Any:
-    """Make a field of a Snapshot that is found under `key` in the mode's own section of a status, once it is there."""
+    """Define a Snapshot field that is read from `key` in the mode's status section, once present."""
     return field(default=default, metadata={_KEY: key})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """One node, as one look found it."""
+    """The state of one node at one poll."""
 
     OF_THE_LIVING: ClassVar[frozenset[str]] = frozenset()
-    """Figures that mean nothing once the node has gone."""
+    """Fields that are meaningless once the node has stopped."""
 
     name: str
     role: str
     fate: str
-    """`up`, or what became of it: `killed`, `drained`."""
+    """`up`, `killed` or `drained`."""
     state: str = "starting"
     peer_id: str = ""
     step: int | None = told("step")
-    """Optimizer steps, as this node knows: of the run, or its own."""
+    """The optimizer steps known to this node: the run's or its own."""
     loss: float | None = told("loss")
     held_out_loss: float | None = told("held_out_loss")
     waiting_for: str = told("waiting_for", "")
@@ -42,7 +42,7 @@ class Snapshot:
 
     @classmethod
     def of(cls, status: Mapping[str, Any], *, name: str, role: str) -> Self:
-        """Return a node that is up, from what it says of itself."""
+        """Build the snapshot of a running node from its status."""
         section: Mapping[str, Any] = status["services"].get(status["run"]["mode"] or "", {})
         keys = {item.name: item.metadata[_KEY] for item in fields(cls) if _KEY in item.metadata}
         found = {item: section[key] for item, key in keys.items() if section.get(key) is not None}
@@ -55,17 +55,17 @@ class Snapshot:
 
     @property
     def rank(self) -> tuple[Any, ...]:
-        """The larger, the more this node knows."""
+        """A sort key that is larger for a more up-to-date node."""
         return (self.step or 0,)
 
     def signs(self) -> tuple[Any, ...]:
-        """Return something that changes when anything happens to this node."""
+        """Return a value that changes whenever this node's state does."""
         return self.state, self.step
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster(Generic[SnapshotT]):
-    """All nodes, as one look found them, in the order in which they were started."""
+    """The snapshots of all nodes at one poll, in start order."""
 
     snapshots: Sequence[SnapshotT]
 
@@ -75,7 +75,7 @@ class Cluster(Generic[SnapshotT]):
 
     @property
     def step(self) -> int:
-        """The last step that anybody up knows of."""
+        """The latest step known to any running node."""
         return max((snapshot.step or 0 for snapshot in self.up), default=0)
 
     @property
@@ -85,7 +85,7 @@ class Cluster(Generic[SnapshotT]):
 
     @property
     def latest(self) -> SnapshotT | None:
-        """The one who knows most."""
+        """The most up-to-date node."""
         known = [snapshot for snapshot in self.up if snapshot.step is not None]
         return max(known, key=lambda snapshot: snapshot.rank, default=None)
 
@@ -93,20 +93,20 @@ class Cluster(Generic[SnapshotT]):
         return next(snapshot for snapshot in self.snapshots if snapshot.name == name)
 
     def progress(self) -> object:
-        """Return something that changes when anything happens."""
+        """Return a value that changes whenever any node's state does."""
         return tuple(snapshot.signs() for snapshot in self.up)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View(Generic[ClusterT]):
-    """How a scenario looks at its nodes, and what a person sees of them."""
+    """How a scenario samples and displays its nodes."""
 
     snapshot: type[Snapshot]
     cluster: Callable[[Sequence[Any]], ClusterT]
     headline: Callable[[ClusterT], Iterator[str]]
-    """Says how it goes, in parts of one line; somebody is up and has a step."""
+    """Yields the parts of the progress line. Requires a running node that has a step."""
     columns: Mapping[str, str]
-    """Of the table, after node, role and state: title -> attribute of a snapshot, and behind a colon its format."""
+    """The table's columns after node, role and state: title -> snapshot `attribute:format`."""
 
     def cells(self, snapshot: Snapshot) -> Iterator[str]:
         """Yield a row of the table, one cell per column."""
@@ -119,6 +119,6 @@ class View(Generic[ClusterT]):
 
 
 def mean(values: Iterator[float | None]) -> float | None:
-    """Return the mean of what is known; None when nothing is."""
+    """Return the mean of the known values, or None if there are none."""
     known = [value for value in values if value is not None]
     return sum(known) / len(known) if known else None

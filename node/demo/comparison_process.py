@@ -1,6 +1,6 @@
-"""A process beside the demo that trains and tests for comparison: this one imports no torch.
+"""Runs the baseline's training and evaluation in a subprocess, so that the demo imports no torch.
 
-It prints one JSON object per line: how far it is, and at last its result.
+The subprocess prints one JSON object per line: its progress, and finally its result.
 """
 
 from __future__ import annotations
@@ -17,17 +17,18 @@ from murmura.node.demo.screen import Screen
 from murmura.node.errors import NodeError
 
 _PASSIVE: Final = {"OMP_WAIT_POLICY": "PASSIVE"}
-"""Threads that wait for each other must sleep, not spin: on a machine with anything else to do, torch on two threads
-that spin is eight times slower."""
+"""Waiting threads must sleep, not spin: on a busy machine, torch with two spinning threads is eight
+times slower.
+"""
 
 
 def messages_of(command: Sequence[str], log: Path) -> Iterator[dict[str, Any]]:
-    """Run it, and yield what it prints.
+    """Run the subprocess and yield its messages.
 
     Args:
-      log: takes what the process writes on stderr.
+      log: receives the process's stderr.
     Raises:
-      NodeError: it did not end by itself, in good order.
+      NodeError: the process did not exit cleanly.
     """
     with (
         log.open("wb") as errors,
@@ -58,7 +59,7 @@ def messages_of(command: Sequence[str], log: Path) -> Iterator[dict[str, Any]]:
 def compared(
     module: str, arguments: Sequence[object], folder: Path, screen: Screen
 ) -> dict[str, Any]:
-    """Let a module test the models, and train what they are compared with; return what it found. Raises NodeError."""
+    """Run a module that evaluates the models and a baseline; return its result. Raises NodeError."""
     command = [sys.executable, "-P", "-m", module, *map(str, arguments)]
     result: dict[str, Any] = {}
     for message in messages_of(command, folder / "reference.log"):
@@ -70,6 +71,6 @@ def compared(
 
 
 def tell(message: dict[str, Any]) -> None:
-    """Say something to the demo; called in the process beside it."""
+    """Send a message from the subprocess to the demo."""
     sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()

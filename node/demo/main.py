@@ -1,4 +1,4 @@
-"""`murmura demo`: what surrounds every scenario: folder, screen, what is printed, exit code."""
+"""`murmura demo`: the setup common to all scenarios: work directory, screen, output and exit code."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ SCENARIOS: Final = {
 }
 """Mode -> module with `run(options, folder, screen, *, model) -> Result`."""
 MEMORY_MB: Final = {"pipeline": 2300, "gossip": 2700, "collective": 1500, "moe": 1900}
-"""What the nodes of each take together: 300 MB each, most of it torch."""
+"""The total memory of each scenario's nodes: 300 MB per node, mostly torch."""
 POWER_LOSS: Final = "murmura.node.demo.scenarios.pipeline.power_loss"
-"""Instead of the pipeline's own."""
+"""Replaces the default pipeline scenario."""
 ATTACKED: Final = {
     "pipeline": "murmura.node.demo.scenarios.pipeline.attacked",
     "collective": "murmura.node.demo.scenarios.collective.attacked",
@@ -43,7 +43,7 @@ MODEL_FILE: Final = "murmura-demo.safetensors"
 
 
 def run(options: Options) -> int:
-    """Run the demo and return the exit code: 0 when the result is right, however long it took. Raises NodeError when it could not finish."""
+    """Run the demo; return 0 if the result is correct, however slow. Raises NodeError if unfinished."""
     began_s = time.monotonic() - process_age_s()
     model = ((options.keep or Path.cwd()) / MODEL_FILE).absolute()
     _require_writable(model.parent, make=options.keep is not None)
@@ -86,7 +86,7 @@ def _play(scenario: Any, options: Options, folder: Path, screen: Screen, model: 
 
 @contextmanager
 def _work_folder(keep: Path | None) -> Iterator[Path]:
-    """Give a private folder with a short path (sockets lie in it); what is worth keeping of it goes to `keep`."""
+    """Yield a private directory with a path short enough for sockets. Artifacts go to `keep`."""
     folder = Path(tempfile.mkdtemp(prefix="murmura-"))
     try:
         yield folder
@@ -97,7 +97,7 @@ def _work_folder(keep: Path | None) -> Iterator[Path]:
 
 
 def _keep(folder: Path, keep: Path) -> None:
-    """Copy run file, logs and journals, also of a demo that failed. Keys and sockets stay behind."""
+    """Copy the run file, logs and journals, even after a failure, but not keys or sockets."""
     for pattern in ("run.toml", "*.log", "**/log", "**/runs/*/records.msgpack"):
         for source in folder.glob(pattern):
             of_node, _, _ = str(source.relative_to(folder).parent).partition("runs")
@@ -107,7 +107,7 @@ def _keep(folder: Path, keep: Path) -> None:
 
 
 def _require_writable(folder: Path, *, make: bool) -> None:
-    """Find out now, not after three minutes."""
+    """Fail now rather than after three minutes."""
     try:
         if make:
             folder.mkdir(parents=True, exist_ok=True)
@@ -121,7 +121,7 @@ def _require_writable(folder: Path, *, make: bool) -> None:
 
 
 def check_machine(options: Options, *, free_mb: int) -> None:
-    """Raise NodeError when this machine lacks what the demo needs: said now, not by eight nodes one after the other."""
+    """Raise NodeError if this machine cannot run the demo, before eight nodes each fail in turn."""
     needed_mb = MEMORY_MB["gossip" if options.attackers else options.mode]  # eight nodes
     if free_mb < needed_mb:
         raise NodeError(
@@ -137,7 +137,7 @@ def check_machine(options: Options, *, free_mb: int) -> None:
 
 @contextmanager
 def _sigterm_as_interrupt() -> Iterator[None]:
-    """End as on Ctrl-C when asked to by SIGTERM: nodes must not outlive the demo."""
+    """Treat SIGTERM like Ctrl-C, so that nodes do not outlive the demo."""
 
     def interrupt(number: int, frame: Any) -> None:
         raise KeyboardInterrupt

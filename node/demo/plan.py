@@ -1,4 +1,4 @@
-"""What a scenario trains, and when each fault is due."""
+"""A scenario's run and fault schedule."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.text import read_text
 
 STDLIB: Final = "{stdlib}/*.py"
-"""Text that every machine with Python has. Without the packages: 4.7 MB are read sooner than 16."""
+"""Text available wherever Python is. Subpackages are excluded: 4.7 MB loads faster than 16."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The run, and after how many steps, or batches of a node, what happens."""
+    """The run, and the step or per-node batch at which each event happens."""
 
     run: RunSpec
     run_file: Path
@@ -34,10 +34,10 @@ def write_plan(run_file: Path, text: str, *, kill_at: int, join_at: int) -> Plan
 
 
 def text_table(data: str) -> tuple[str, bytes]:
-    """Return `[data]` of a run file, and the text that it names. Raises NodeError when there is none.
+    """Return a run file's `[data]` table and its text. Raises NodeError if there is no text.
 
     Args:
-      data: a file, folder or glob; empty takes the standard library's sources.
+      data: a file, directory or glob; empty selects the standard library's sources.
     """
     pattern = str(Path(data).expanduser().absolute()) if data else STDLIB
     try:
@@ -50,5 +50,5 @@ def text_table(data: str) -> tuple[str, bytes]:
 
 
 def no_text(error: DataError) -> NodeError:
-    """Say what to do about a text that cannot be trained on."""
+    """Explain what to do about an unusable text."""
     return NodeError(str(error), "--data takes any text file or directory")

@@ -1,4 +1,4 @@
-"""What goes into a scenario and what comes out of it."""
+"""A scenario's options and results."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Literal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What the person chose."""
+    """The user's options."""
 
     mode: str = "pipeline"
     data: str = ""
@@ -24,28 +24,28 @@ class Options:
 
 
 class Slow(str):
-    """A sentence about a bound of time that was not kept. It is told, and is no failure: machines differ, and do other things besides."""
+    """A message about an exceeded time bound. Not a failure, since machines vary in speed and load."""
 
     __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures:
-    """What one demo measured. The keys are an interface: docs/results.md and the tests of releases read them."""
+    """A demo's metrics. The keys are an interface, read by docs/results.md and the release tests."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ()
-    """Properties that are figures, too."""
+    """Properties that are also reported as metrics."""
     DECIMALS: ClassVar[Mapping[str, int]] = {}
-    """What numbers can say, where that is not four decimals. Small numbers have three digits."""
+    """Meaningful decimals per metric, if not four. Small values keep three significant digits."""
 
     seconds: float
-    """The whole command."""
+    """The duration of the whole command."""
     processor: str
     cores: int
     date: str
 
     def to_json(self) -> dict[str, Any]:
-        """Return plain data, numbers rounded to what they can say."""
+        """Return plain data, with values rounded to their meaningful precision."""
         of_all = [item.name for item in fields(Figures)]
         own = [item.name for item in fields(self) if item.name not in of_all]
         return {name: self._rounded(name) for name in (*own, *self.DERIVED, *of_all)}
@@ -60,23 +60,23 @@ class Figures:
         return round(value, decimals)
 
     def slow(self, most_s: float) -> Iterator[Slow]:
-        """Yield a sentence when the whole took longer."""
+        """Yield a message if the demo exceeded its time bound."""
         if self.seconds > most_s:
             yield Slow(f"the demo took {self.seconds:.0f} s, at most {most_s:.0f} s are allowed")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """What one run of a scenario showed."""
+    """The result of one run of a scenario."""
 
     figures: Mapping[str, Any]
-    """The keys are an interface: docs/results.md and the tests of releases read them."""
+    """The keys are an interface, read by docs/results.md and the release tests."""
     summary: str
-    """For people, several lines."""
+    """A human-readable summary of several lines."""
     broken: Sequence[str]
-    """A sentence for everything that went wrong and for every bound that was not kept; those of time are `Slow`."""
+    """A message for each failure and violated bound. Those for time bounds are `Slow`."""
 
     @property
     def wrong(self) -> Sequence[str]:
-        """What makes the demo a failure."""
+        """The messages that make the demo fail."""
         return [sentence for sentence in self.broken if not isinstance(sentence, Slow)]

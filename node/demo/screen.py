@@ -1,4 +1,4 @@
-"""Progress on stderr: a table that redraws itself on a terminal, a line now and then anywhere else."""
+"""Progress on stderr: a live table on a terminal, otherwise periodic lines."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _EVENTS_SHOWN: Final = 8
 
 
 class Screen(Protocol):
-    """Where the person sees how it goes."""
+    """A progress display."""
 
     def show(self, cluster: ClusterT, view: View[ClusterT]) -> None:
-        """Show what was found; called several times a second."""
+        """Show a cluster snapshot. Called several times a second."""
         ...
 
     def say(self, text: str) -> None:
@@ -30,20 +30,16 @@ class Screen(Protocol):
         ...
 
     def progress(self, text: str) -> None:
-        """Show how far something else than the swarm is; called often."""
+        """Show the progress of a task other than the swarm. Called often."""
         ...
 
     def close(self) -> None:
-        """Leave the last picture and give the terminal back."""
+        """Keep the last frame and restore the terminal."""
         ...
 
 
 def open_screen(*, began_s: float, stream: IO[str] | None = None) -> Screen:
-    """Return the screen that suits stderr.
-
-    Args:
-      began_s: of time.monotonic, when the demo began.
-    """
+    """Return the screen that suits stderr. `began_s` is the demo's start, by time.monotonic."""
     stream = stream or sys.stderr
     if stream.isatty():
         return LiveScreen(began_s, stream)
@@ -51,7 +47,7 @@ def open_screen(*, began_s: float, stream: IO[str] | None = None) -> Screen:
 
 
 def headline(cluster: ClusterT, view: View[ClusterT]) -> str:
-    """Say how it goes in one line, whatever the scenario."""
+    """Return a one-line progress summary for any scenario."""
     if cluster.latest is None:
         return f"starting {len(cluster.up)} nodes" if cluster.up else "all nodes have left"
     return ", ".join(view.headline(cluster))
@@ -86,7 +82,7 @@ class PlainScreen:
 
 
 class LiveScreen:
-    """A table of nodes below a headline, and what happened last below the table. rich is imported here and not before."""
+    """A headline, a table of nodes and the latest events. Imports rich lazily."""
 
     def __init__(self, began_s: float, stream: IO[str]) -> None:
         from rich.console import Console

@@ -1,4 +1,4 @@
-"""What happens in the stories of all modes: nodes begin with an invite, one is killed, one joins late, models are exported."""
+"""Steps shared by all scenarios: start nodes with an invite, kill one, add one, export the models."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from murmura.node.demo.cluster import ClusterT, Snapshot
 from murmura.node.demo.watching import Watch
 
 NODE_FLAGS: Final = ("--threads", "1", "--nice", "0")
-"""A thread each: the nodes share the machine. Nice 0: here, training is what the person is waiting for."""
+"""One thread each, as the nodes share the machine. Nice 0, as the user is waiting for them."""
 START_STILL_S: Final = 90.0
-"""Starting several nodes at once is mostly importing torch, and a slow disk takes its time for that."""
+"""Starting several nodes at once is dominated by importing torch, which a slow disk prolongs."""
 
 
 def start_nodes(watch: Watch[Any], run_file: Path, count: int, *flags: str, role: str) -> str:
-    """Start n1 with the run, `flags` its own, and the others with its invite, which is returned."""
+    """Start n1 with the run and `flags`, and the others with its invite. Return the invite."""
     watch.start("n1", "--run", str(run_file), *flags, role=role)
     invite = watch.invite("n1")
     for index in range(2, count + 1):
@@ -34,7 +34,7 @@ def until_all_train(watch: Watch[Any]) -> None:
 
 
 def kill_last(watch: Watch[Any], held: Callable[[Any], str]) -> Snapshot:
-    """SIGKILL the node that was started last; `held` says what it had."""
+    """SIGKILL the most recently started node. `held` describes the work that it held."""
     victim: Snapshot = watch.look().up[-1]
     watch.screen.say(f"SIGKILL: node {victim.name} {held(victim)}")
     watch.kill(victim.name)
@@ -44,7 +44,7 @@ def kill_last(watch: Watch[Any], held: Callable[[Any], str]) -> Snapshot:
 def join_late(
     watch: Watch[ClusterT], name: str, joined: Callable[[ClusterT], Any], *, what: str
 ) -> ClusterT:
-    """Start a node that nobody knows, with an invite from one that serves, and look until it has joined."""
+    """Start a new node with a serving node's invite, and poll until it has joined."""
     up = watch.look().up
     helper = next((snapshot for snapshot in up if snapshot.state == "serving"), up[0])
     watch.start(name, "--join", watch.ask(helper.name, "invite")["invite"], role="joins late")

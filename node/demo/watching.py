@@ -1,7 +1,7 @@
-"""The demo's nodes, seen as a person sees them: over their control sockets, and as processes.
+"""Monitors the demo's nodes from outside, through their control sockets and processes.
 
-`Watch.until` is how the demo waits: it looks, shows, and fails with the log of the node concerned when a node ends by
-itself or when nothing happens any more. Nothing here sleeps for a fixed time where an arrival can be observed.
+`Watch.until` polls and displays, and fails with the relevant node's log if a node exits unexpectedly
+or progress stalls. Nothing here sleeps for a fixed time if the event can be observed.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from murmura.node.demo.screen import Screen
 from murmura.node.errors import NodeError
 
 EVERY_S: Final = 0.25
-"""Between looks. A status costs a node about a millisecond."""
+"""The poll interval. A status costs a node about a millisecond."""
 LOOK_S: Final = 1.0
-"""A node that imports torch beside six others may answer late: it is asked again, and the picture stays alive."""
+"""A node importing torch beside six others may be slow. It is polled again, so the display stays live."""
 STILL_S: Final = 30.0
-"""Nothing happens for so long: something hangs. A step takes about a second."""
+"""Time without progress that counts as a hang. A step takes about a second."""
 INVITE_S: Final = 60.0
 _KILL_S: Final = 10.0
-"""The kernel takes a process down at once; children that it has to find first may take a moment."""
+"""The kernel kills a process at once, but may take a moment to reach its children."""
 
 
 @dataclass(slots=True)
@@ -37,12 +37,12 @@ class _Watched:
 
 
 class Watch(Generic[ClusterT]):
-    """Starts nodes, looks at them, ends them. As a context manager it leaves none running.
+    """Starts, polls and stops nodes. As a context manager it leaves none running.
 
     Args:
-      folder: each node gets a state folder in it.
-      view: how the scenario looks at nodes.
-      flags: of `murmura run`, for every node.
+      folder: holds each node's state directory.
+      view: how the scenario samples its nodes.
+      flags: passed to every node's `murmura run`.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class Watch(Generic[ClusterT]):
         self._watched: dict[str, _Watched] = {}
 
     def start(self, name: str, *flags: str, role: str, command: Iterable[str] = ()) -> LocalNode:
-        """Start one node with `murmura run`, or with another command that takes the same arguments; or one again that ended."""
+        """Start or restart a node with `murmura run`, or a command with the same arguments."""
         if (before := self._watched.get(name)) is not None:
             before.node.close()
         node = LocalNode(
@@ -86,7 +86,7 @@ class Watch(Generic[ClusterT]):
         watched.fate = "killed"
 
     def kill_all(self) -> None:
-        """Take the power: SIGKILL to all that are up, before anything is waited for."""
+        """Simulate a power loss: SIGKILL all running nodes before waiting for any."""
         up = [watched for watched in self._watched.values() if watched.fate == "up"]
         for watched in up:
             watched.node.family()
@@ -105,7 +105,7 @@ class Watch(Generic[ClusterT]):
         return {name: codes[watched.node] for name, watched in up.items()}
 
     def leave(self) -> list[str]:
-        """Let all that are up drain, and return a sentence for everything that went wrong about it."""
+        """Drain all running nodes, and return a message for each failure."""
         codes = self.drain()
         self.look()  # the last picture shows them as they are now
         failures = [
@@ -131,7 +131,7 @@ class Watch(Generic[ClusterT]):
     # --- looking ---
 
     def look(self) -> ClusterT:
-        """Ask every node that is up, and show what was found. Raises NodeError when one has ended by itself."""
+        """Poll and display all running nodes. Raises NodeError if one has exited unexpectedly."""
         cluster = self._view.cluster([self._look_at(name) for name in self._watched])
         self.screen.show(cluster, self._view)
         return cluster
@@ -165,12 +165,12 @@ class Watch(Generic[ClusterT]):
         every_s: float = EVERY_S,
         still_s: float = STILL_S,
     ) -> ClusterT:
-        """Look until `condition(cluster)` holds and return that cluster.
+        """Poll until `condition(cluster)` holds, and return that cluster.
 
         Args:
-          what: is waited for, for the message when nothing happens any more.
+          what: describes the condition, for the error on a stall.
         Raises:
-          NodeError: a node ended by itself, cannot train, or nothing happened for `still_s`.
+          NodeError: a node exited unexpectedly or cannot train, or nothing happened for `still_s`.
         """
         progress: object = None
         moved_s = time.monotonic()
@@ -191,7 +191,7 @@ class Watch(Generic[ClusterT]):
                 raise NodeError(f"node {snapshot.name} cannot train: {snapshot.problem}")
 
     def _nothing_happens(self, cluster: ClusterT, what: str, still_s: float) -> NodeError:
-        """Blame the node that is not where it should be: one that is not serving, else the one that leads."""
+        """Blame a stall on a node that is not serving, or else on the leader."""
         late = [snapshot for snapshot in cluster.up if snapshot.state != "serving"]
         concerned = late[0] if late else cluster.latest or cluster.up[0]
         waiting = f", which waits for {concerned.waiting_for}" if concerned.waiting_for else ""
@@ -204,7 +204,7 @@ class Watch(Generic[ClusterT]):
     # --- leaving ---
 
     def close(self) -> None:
-        """Leave nothing running: what is still up is killed, all of it before anything is waited for."""
+        """Kill all remaining nodes before waiting for any."""
         for watched in self._watched.values():
             watched.node.process.kill()
         for watched in self._watched.values():

@@ -1,8 +1,8 @@
-"""A volunteer's own settings: flag > environment > file > default, each value with its origin.
+"""A node's own settings: flag > environment > file > default, each value with its origin.
 
-One flat list of keys. The key `upload_mbit_s` is the flag `--upload-mbit-s`, the variable `MURMURA_UPLOAD_MBIT_S` and
-the line `upload_mbit_s = 5.0` of the file. What all peers of a run must agree on is not here but in the run file.
-Environment and settings file are read here and nowhere else.
+Keys are flat: `upload_mbit_s` is the flag `--upload-mbit-s`, the variable `MURMURA_UPLOAD_MBIT_S`
+and the line `upload_mbit_s = 5.0` in the file. Whatever all peers must agree on belongs in the run
+file. Only this module reads the environment and the settings file.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ _DEVICE: Final = re.compile(r"auto|cpu|cuda(:\d{1,3})?")
 _SERVICE_LINK: Final = re.compile(
     r"(_\w+)?_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)"
 )
-"""Behind MURMURA: what a cluster sets in every container for a service of that name, or one that begins with it."""
+"""Suffixes of the variables that a cluster injects for a service whose name starts with MURMURA."""
 _PATHS: Final = ("run", "data", "model", "data_folders")
-"""Settings that name what is there already."""
+"""Settings that name existing paths."""
 SECRET: Final = {"secret": True}
 """Field metadata: shown as set or not set, never as a value."""
 
@@ -322,7 +322,7 @@ def _origin(file: TomlFile) -> str:
 
 
 def _seen_from(file: TomlFile, key: str, value: Any) -> Any:
-    """Return a path that is there relative to the settings file, and not to where we are, so that it is found from anywhere."""
+    """Resolve a path against the settings file's directory if it exists only there."""
     if isinstance(value, list):
         return [_seen_from(file, key, item) for item in value]
     if key not in _PATHS or not isinstance(value, str) or not value:
@@ -332,7 +332,7 @@ def _seen_from(file: TomlFile, key: str, value: Any) -> Any:
 
 
 def _env_layers(environ: Mapping[str, str]) -> Iterable[tuple[str, dict[str, Any]]]:
-    """One layer per variable; a misspelt one must not be ignored in silence."""
+    """Return one layer per variable. A misspelt one must not be silently ignored."""
     names = {env_name(key): key for key in KEYS}
     for name, text in sorted(environ.items()):
         if not name.startswith(ENV_PREFIX) or name == ENV_CONFIG_FILE:

@@ -54,7 +54,7 @@ from murmura.swarm.script.unshared import UnsharedState
 log = logging.getLogger(__name__)
 
 _SILENT_S: Final = 5.0
-"""A wait that is longer is explained."""
+"""A longer wait is explained to the user."""
 
 _of_optimizer: Final[weakref.WeakKeyDictionary[torch.optim.Optimizer, Attachment]] = (
     weakref.WeakKeyDictionary()
@@ -199,7 +199,7 @@ class Attachment:
         self._waits_since_s = 0.0
         self._told = ""
         self._stops = False
-        """We have left, or do, whether the run is over or not."""
+        """This peer has left or is leaving, whether or not the run is over."""
         self.is_here = True
         """False after leaving the run or after the node has stopped."""
         swarm.take_part(
@@ -392,7 +392,7 @@ class Attachment:
             log.warning("the node has stopped, and training continues alone: %s", error)
 
     def _waits(self) -> None:
-        """Say once for what the script waits."""
+        """Report once what the script is waiting for."""
         if time.monotonic() < self._waits_since_s + _SILENT_S or self._mode is None:
             return
         reason = self._mode.progress().waiting_for or "friends"
@@ -411,7 +411,7 @@ def _opened(
     state_dir: str | Path | None,
     owner_key: str,
 ) -> Swarm:
-    """Open the network for a run that others are in, or for a new one."""
+    """Open the swarm for an existing or a new run."""
     run = None if invite else attached_run(name, spec, strategy, steps=steps)
     run = run and replace(run, security=SecuritySpec(owner_key=owner_key))
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))

@@ -34,7 +34,7 @@ _OTHERS: Final = {
     "fp32_from_float16_groups": "it keeps a second copy of the weights",
     "fp32_groups": "it keeps a second copy of the weights",
 }
-"""By an optimizer's package, class or attribute: what would be written into the model they overwrite at their next step."""
+"""By package, class or attribute: optimizers whose next step would overwrite our model updates."""
 
 _ORDINARY: Final = (
     "each machine trains the whole model, or adapters on it, with an optimizer of torch.optim"
@@ -43,16 +43,16 @@ _ORDINARY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Trained:
-    """What an optimizer trains of a model."""
+    """The part of a model that an optimizer trains."""
 
     optimizer: torch.optim.Optimizer
     named: Named
     statistics: frozenset[str]
     spec: ScriptModelSpec
-    """Who has the same may take part."""
+    """Peers must have the same spec to take part."""
 
     def learner_in(self, run: RunSpec) -> AttachedLearner:
-        """Return it as this run's peers have it. Raises ConfigError when theirs is another one."""
+        """Return the learner in this run's layout. Raises ConfigError if the run's model differs."""
         if run.mode not in MODES or not isinstance(run.model, ScriptModelSpec):
             raise ConfigError(
                 f"the run {run.name} is of mode {run.mode} with a {run.model.kind} model, which no script trains",
@@ -68,7 +68,7 @@ class Trained:
         return AttachedLearner(self.optimizer, self.named, statistics=self.statistics)
 
     def _learner_of_optimizer(self, run: RunSpec, model: ScriptModelSpec) -> AttachedLearner:
-        """Begun with murmura.script_run: peers there have the optimizer's order of tensors, and its dtype."""
+        """For runs from murmura.script_run, whose peers use the optimizer's tensor order and dtype."""
         try:
             same = model_spec(self.optimizer).sha256 == model.sha256
         except ValueError as error:

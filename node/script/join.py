@@ -37,7 +37,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Mode, RunContext
 
 START_S: Final = 60.0
-"""For p2pd and the directory; peers are looked for afterwards."""
+"""Startup timeout for p2pd and the DHT. Peer discovery comes afterwards."""
 RUN_S: Final = 120.0
 """To fetch the run from a peer."""
 LEAVE_S: Final = 20.0

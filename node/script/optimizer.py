@@ -58,7 +58,7 @@ class ScriptMode(Mode, Protocol):
     def step(self) -> int: ...
 
     def stop(self) -> None:
-        """The script trains no further step: be in a last average, and set `ScriptThread.free`."""
+        """Called after the script's last step: join a final round, and set `ScriptThread.free`."""
         ...
 
 

@@ -10,11 +10,11 @@ from murmura.protocols.shown import counted
 from murmura.swarm.script.thread import GroupStatus
 
 _EVERY_S: Final = 60.0
-"""Between two lines while nobody comes or goes."""
+"""The interval between lines while the membership is unchanged."""
 
 
 class ProgressLine:
-    """Says something when a person would want to know, and is quiet otherwise."""
+    """Prints progress only when it is of interest to the user."""
 
     def __init__(self) -> None:
         self._peers = 0

@@ -135,9 +135,9 @@ class TrainerCallback(_Base):  # type: ignore[misc]
 
 
 def _identity_of(output_dir: str) -> Path | None:
-    """Return where the Trainer that writes there is the same peer as before. Not in that folder: people upload it.
+    """Return a stable identity directory for a Trainer's output directory, or None if it is in use.
 
-    None while another program is that peer.
+    It is outside the output directory, which users upload.
     """
     place = hashlib.sha256(os.fsencode(Path(output_dir).absolute())).hexdigest()[:12]
     folder = default_state_dir(os.environ) / "trainers" / place
@@ -150,7 +150,7 @@ def _identity_of(output_dir: str) -> Path | None:
 
 
 def _leave_after(attached: Attachment, frame: FrameType) -> None:
-    """Leave when this call is over: no callback hears of an exception, and in a notebook the program goes on after one."""
+    """Leave when this call ends. Callbacks never see exceptions, and a notebook outlives them."""
     training = threading.get_ident()
 
     def watch() -> None:
@@ -162,7 +162,7 @@ def _leave_after(attached: Attachment, frame: FrameType) -> None:
 
 
 def _train_of(frame: FrameType) -> FrameType | None:
-    """Return the outermost call of the Trainer's that we are in."""
+    """Return the outermost Trainer call on the current stack."""
     found = [
         call for call in _calls(frame) if call.f_globals.get("__name__") == "transformers.trainer"
     ]

@@ -1,1 +1,1 @@
-"""What `murmura demo` can show: one package per mode, each with a `run(options)`."""
+"""The scenarios of `murmura demo`: one package per mode, each with a `run(options)`."""

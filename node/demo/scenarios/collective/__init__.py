@@ -1,13 +1,13 @@
-"""The demo of mode `collective`: four peers train a language model and seldom speak; one is killed, one joins.
+"""The `collective` demo: four peers train a language model, syncing rarely; one dies, one joins.
 
-| module | what it does |
+| module | purpose |
 |---|---|
-| plan | the run, and when what happens |
-| cluster | what a look at a node finds |
-| scenario | the story |
-| reference_process | the same tokens in one process |
-| figures | the result and its bounds |
-| attacked | another story: eight peers in a verified run, some of whom lie |
-| attacker | a node that lies |
-| tested_process | the held-out loss of models |
+| plan | the run and its fault schedule |
+| cluster | node snapshots |
+| scenario | the main scenario |
+| reference_process | the single-process baseline on the same tokens |
+| figures | the metrics and their bounds |
+| attacked | a variant with eight peers in a verified run, some of them Byzantine |
+| attacker | a Byzantine node |
+| tested_process | computes the validation loss of models |
 """

@@ -1,4 +1,4 @@
-"""`murmura demo --mode collective --attackers 3`: eight peers of a verified run, some of whom lie; then the honest ones alone."""
+"""`murmura demo --mode collective --attackers 3`: 8 verified peers, some Byzantine, vs. honest only."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from murmura.node.host.limits import process_age_s, processor
 
 PEERS: Final = 8
 STEPS: Final = 480
-"""Of each peer: sixty averages. Who lies from the start is found in the first ones."""
+"""Steps per peer: sixty rounds. A peer that attacks from the start is caught in the first few."""
 LOSS_RATIO_MAX: Final = 1.03
 SECONDS_MAX: Final = 300.0
 _TESTED: Final = "murmura.node.demo.scenarios.collective.tested_process"
@@ -31,7 +31,7 @@ _ATTACKER: Final = (sys.executable, "-P", "-m", "murmura.node.demo.scenarios.col
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one demo measured. Losses are of held-out text, in nats per byte."""
+    """The demo's metrics. Losses are validation losses in nats per byte."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio_to_clean",)
 
@@ -44,7 +44,7 @@ class Figures(result.Figures):
     steps: int
     loss: float
     loss_clean: float
-    """Of the honest peers alone."""
+    """The loss of the run with only the honest peers."""
 
     @property
     def loss_ratio_to_clean(self) -> float:
@@ -53,11 +53,11 @@ class Figures(result.Figures):
 
 @dataclass(frozen=True, slots=True)
 class _Swarm:
-    """What became of one of the two."""
+    """The outcome of one of the two runs."""
 
     model: Path
     banned: tuple[frozenset[str], ...]
-    """PeerIDs, by each honest node."""
+    """The PeerIDs that each honest node has banned."""
     honest: frozenset[str]
     attackers: frozenset[str]
     failures: tuple[str, ...]
@@ -94,9 +94,9 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def _plan(run_file: Path, *, data: str, steps: int, peers: int) -> Plan:
-    """Write the run file: all begin together, else the first few could be liars for the most part.
+    """Write the run file. All peers start together, or the first few could be mostly Byzantine.
 
-    Raises NodeError when there is no such text.
+    Raises NodeError if the text does not exist.
     """
     table, _ = text_table(data)
     text = f"""\
@@ -135,7 +135,7 @@ verify = true
 def _train(
     plan: Plan, folder: Path, screen: Screen, habits: Sequence[str], *, peers: int
 ) -> _Swarm:
-    """Train to the last step with honest peers, and those that have these habits."""
+    """Train to the last step with honest peers, and attackers with the given behaviours."""
     folder.mkdir()
     names = [f"n{number + 1}" for number in range(peers - len(habits))]
     with Watch(folder, screen, view(plan.run.training.steps), NODE_FLAGS) as watch:

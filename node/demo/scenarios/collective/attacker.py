@@ -1,6 +1,6 @@
-"""`python -m murmura.node.demo.scenarios.collective.attacker HABIT run ...`: a node that lies, so that everybody can see what becomes of it.
+"""A Byzantine node: `python -m murmura.node.demo.scenarios.collective.attacker HABIT run ...`.
 
-An ordinary node of a verified run that hands in other numbers than it has computed, and signs them. The daemon itself has no such switch.
+An ordinary node of a verified run that submits and signs false updates. The daemon has no such flag.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ _LOUD: Final = 10.0
 
 
 def _backwards(true: Tensor) -> Tensor:
-    """Go back, and far."""
+    """Reverse and amplify the update."""
     return -_LOUD * true
 
 
 def _astray(true: Tensor) -> Tensor:
-    """Always go the same way, which means nothing."""
+    """Always push in the same meaningless direction."""
     way = torch.randn(true.shape, generator=torch.Generator().manual_seed(1))
     return way * float(_LOUD * true.norm() / way.norm())
 
 
 def _idle(true: Tensor) -> Tensor:
-    """Save the work, and look harmless."""
+    """Free-ride while appearing harmless."""
     return torch.zeros_like(true)
 
 
@@ -42,7 +42,7 @@ HABITS: Final[dict[str, Callable[[Tensor], Tensor]]] = {
 
 
 def lie(habit: str) -> None:
-    """Have this process hand in what the habit makes of the truth."""
+    """Make this process submit updates falsified by the given behaviour."""
     honest = Replica.outer_gradient
 
     def outer_gradient(self: Replica, fragment: int) -> Tensor:

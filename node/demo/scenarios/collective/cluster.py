@@ -1,4 +1,4 @@
-"""What one look at the nodes of a collective run found."""
+"""Snapshots of the nodes of a collective run."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ class CollectiveSnapshot(Snapshot):
     """Peers in its last round."""
     joined_early: int = told("joined_early", 0)
     adoptions: int = told("adoptions", 0)
-    """Outer states of fragments that it took over from others."""
+    """Fragment outer states that it adopted from other peers."""
     exchanged_bytes: int = told("bytes_exchanged", 0)
-    """By its own calls, in both directions: with all nodes' together, every byte once."""
+    """Both directions of its own calls, so that the sum over nodes counts each byte once."""
     finished: bool = told("finished", False)
 
     def signs(self) -> tuple[Any, ...]:
@@ -40,7 +40,7 @@ class CollectiveCluster(Cluster[CollectiveSnapshot]):
 
 
 def view(steps: int) -> View[CollectiveCluster]:
-    """Look at peers that train so many local steps."""
+    """Return the view for peers that train this many local steps."""
 
     def headline(cluster: CollectiveCluster) -> Iterator[str]:
         yield f"step {cluster.step}/{steps}"

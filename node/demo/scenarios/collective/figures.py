@@ -1,4 +1,4 @@
-"""The result of the demo of outer steps, the bounds it must keep, and a sentence for each one broken. Pure."""
+"""The collective demo's metrics, their bounds, and a message for each violation. Pure."""
 
 from __future__ import annotations
 
@@ -9,38 +9,39 @@ from typing import ClassVar, Final
 from murmura.node.demo import result
 
 LOSS_RATIO_MAX: Final = 1.10
-"""Forty rounds are few, one peer of four is dead for a tenth of the run, and the one that joins begins with an optimizer of its
-own. What long runs lose is bounded by benchmarks.collective."""
+"""Loose, as there are only forty rounds, one of four peers is dead for a tenth of the run, and the
+joining peer starts with its own optimizer. benchmarks.collective bounds the gap for long runs.
+"""
 BYTES_RATIO_MIN: Final = 100.0
 SECONDS_MAX: Final = 240.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one demo measured. Losses are of held-out text, in nats per byte."""
+    """The demo's metrics. Losses are validation losses in nats per byte."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio", "bytes_ratio")
 
     peers: int
-    """That lived to the end."""
+    """Peers that survived to the end."""
     peers_killed: int
     peers_joined_late: int
-    """That started from a member's outer parameters and trained to the end."""
+    """Peers that started from a member's outer parameters and trained to the end."""
     steps: int
     loss_before: float
     loss: float
-    """Of the outer parameters that a node exported."""
+    """The loss of the outer parameters that a node exported."""
     loss_one_process: float
     """One process that averages every gradient: as many samples per step as four peers together."""
     outer_parameters_differ: float
     """Largest difference between the nodes' outer parameters."""
     rounds: int
     rounds_missed: int
-    """By those that lived to the end."""
+    """Rounds missed by the surviving peers."""
     bytes_per_step: float
-    """Of one peer, every byte that it sent and received for averaging and for finding out where others are."""
+    """Bytes sent and received per peer, for averaging and for tracking the other peers."""
     bytes_per_step_data_parallel: float
-    """Of one peer, if every gradient were averaged in float32: payload alone."""
+    """Payload bytes per peer if every gradient were averaged in float32."""
 
     @property
     def loss_ratio(self) -> float:
@@ -52,10 +53,10 @@ class Figures(result.Figures):
 
 
 def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
-    """Yield a sentence for every bound that is broken.
+    """Yield a message for each violated bound.
 
     Args:
-      shortened: the person chose the number of steps, so how much is learned in them is not judged.
+      shortened: the user chose the step count, so learning progress is not checked.
     """
     if figures.peers_killed != 1:
         yield f"{figures.peers_killed} peers were killed, one should be"

@@ -1,4 +1,4 @@
-"""What the demo of outer steps trains, and when each fault is due."""
+"""The collective demo's run and fault schedule."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from murmura.node.demo.plan import Plan, text_table, write_plan
 
 PEERS: Final = 4
 STEPS: Final = 1200
-"""Local steps of each peer: two minutes for four of them on two cores. Forty rounds: the papers' outer momentum is for more."""
+"""Local steps per peer: 2 min for four on two cores. The papers' momentum needs over these 40 rounds."""
 
 
 def make_plan(run_file: Path, *, data: str, steps: int) -> Plan:

@@ -1,6 +1,6 @@
-"""`python -m murmura.node.demo.scenarios.collective.reference_process RUN MODEL...`: what the swarm is compared with.
+"""The baseline: `python -m murmura.node.demo.scenarios.collective.reference_process RUN MODEL...`.
 
-One JSON object per line on stdout: {"doing"} while it works, then the comparison.
+Prints one JSON object per line: {"doing"} while it works, then the comparison.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ HELD_OUT: Final = 512
 
 
 def main(run_file: Path, models: list[Path]) -> None:
-    """Print what is done, and the comparison."""
+    """Print progress and the comparison."""
     torch.set_num_threads(2)
     run = read_run_file(run_file)
     training = dataclasses.replace(

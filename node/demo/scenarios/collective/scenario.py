@@ -1,4 +1,4 @@
-"""The story from beginning to end: start four peers, kill one, let one join, export the models, compare, judge."""
+"""The scenario: start four peers, kill one, add one, export the models, compare and check."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Outcome:
 
     models: tuple[Path, ...]
     snapshots: tuple[CollectiveSnapshot, ...]
-    """The last look at every node that lived to the end."""
+    """The last snapshot of each surviving node."""
     joined_late: int
     failures: tuple[str, ...]
 
@@ -73,13 +73,13 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def _bytes_per_step(outcome: Outcome) -> float:
-    """Each byte is sent by one peer and received by another: twice what all peers' own calls have moved, by each of their steps."""
+    """Return twice the bytes of all peers' own calls, per peer step: each is sent and received."""
     steps = sum(snapshot.trained for snapshot in outcome.snapshots)
     return 2 * sum(snapshot.exchanged_bytes for snapshot in outcome.snapshots) / max(1, steps)
 
 
 def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
-    """Train from the first step to the last, with everything that happens on the way."""
+    """Train to the last step, injecting the scheduled events."""
     with Watch(folder, screen, view(plan.run.training.steps), NODE_FLAGS) as watch:
         screen.say(f"start: {PEERS} nodes, each with the whole model")
         start_nodes(watch, plan.run_file, PEERS, role="trains")

@@ -1,4 +1,4 @@
-"""`python -m murmura.node.demo.scenarios.collective.tested_process RUN MODEL...`: the held-out loss of each model, as one JSON object."""
+"""Print validation losses: `python -m murmura.node.demo.scenarios.collective.tested_process RUN MODEL...`."""
 
 from __future__ import annotations
 

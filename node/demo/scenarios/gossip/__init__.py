@@ -1,9 +1,9 @@
-"""Eight peers, each with a whole model and a part of the data of its own, become as good as one that has seen everything.
+"""The `gossip` demo: eight peers with whole models and separate shards match training on all data.
 
-scenario            the story, from the run file to the verdict
-plan                what is trained, and when which fault is due
-cluster             what one look at the nodes found
-reference_process   in one process: all data, each part alone, and the same swarm without the correction
-simulated           the product's cores and arithmetic in virtual time, with the demo's events
-figures             the result, its bounds, and a sentence for each one broken
+scenario            the scenario, from the run file to the verdict
+plan                the run and its fault schedule
+cluster             node snapshots
+reference_process   single-process baselines: all data, each shard, and the swarm without correction
+simulated           the production cores and arithmetic in virtual time, with the demo's events
+figures             the metrics, their bounds, and a message for each violation
 """

@@ -1,4 +1,4 @@
-"""What one look at the nodes of a gossip run found."""
+"""Snapshots of the nodes of a gossip run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class GossipSnapshot(Snapshot):
     OF_THE_LIVING: ClassVar[frozenset[str]] = frozenset({"neighbours"})
 
     accuracy: float | None = told("accuracy")
-    """Percent of the held-out samples."""
+    """Validation accuracy in percent."""
     exchanges: int = told("snapshots", 0)
     """Snapshots of its model that it has pushed."""
     averages: int = told("averages", 0)
@@ -24,7 +24,7 @@ class GossipSnapshot(Snapshot):
     models_taken: int = told("models_taken", 0)
     refused: int = told("models_refused", 0)
     started_from: str = told("started_from", "")
-    """The neighbour with whose model it began."""
+    """The neighbour whose model it started from."""
 
     def signs(self) -> tuple[Any, ...]:
         return self.state, self.step, self.averages
@@ -40,13 +40,13 @@ class GossipCluster(Cluster[GossipSnapshot]):
 
     @property
     def mean_accuracy(self) -> float | None:
-        """None until every peer that trains has looked at the held-out samples."""
+        """None until every training peer has run validation."""
         found = [snapshot.accuracy for snapshot in self.up if snapshot.step]
         return None if None in found else mean(iter(found))
 
 
 def view(steps: int) -> View[GossipCluster]:
-    """Look at peers of which each trains so many batches."""
+    """Return the view for peers that each train this many batches."""
 
     def headline(cluster: GossipCluster) -> Iterator[str]:
         yield f"batch {cluster.mean_step:.0f}/{steps}"

@@ -1,4 +1,4 @@
-"""The gossip demo's result, the bounds it must keep, and a sentence for each one broken. Pure."""
+"""The gossip demo's metrics, their bounds, and a message for each violation. Pure."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ SECONDS_MAX: Final = 180.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one demo measured. Accuracies are of the test set, in percent."""
+    """The demo's metrics. Accuracies are on the test set, in percent."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("accuracy_gap_points", "plain_ratio")
 
     peers: int
-    """That lived to the end."""
+    """Peers that survived to the end."""
     peers_killed: int
     peers_joined_late: int
-    """That started from a neighbour's model and trained to the end."""
+    """Peers that started from a neighbour's model and trained to the end."""
     batches_per_peer: int
     accuracy_mean: float
-    """Over the peers that lived to the end, of the models that they exported."""
+    """The mean over the surviving peers' exported models."""
     accuracy_min: float
     accuracy_reference: float
-    """Of one model that saw as many samples as one peer did, drawn from all data."""
+    """For one model trained on as many samples as one peer, sampled from all data."""
     accuracy_alone_mean: float
-    """Of peers that saw only their own part of the data, for as many batches."""
+    """For peers trained only on their own shard, for as many batches."""
     exchanges_to_target: float | None
     """Snapshots pushed per peer until the mean accuracy was 90 %."""
     plain_exchanges_to_target: float | None
     """The same swarm without the correction, in virtual time; null: not within the cap."""
     plain_exchanges_cap: float
     plain_accuracy: float
-    """At its cap."""
+    """The accuracy of plain gossip at its cap."""
     models_refused: int
 
     @property
@@ -48,7 +48,7 @@ class Figures(result.Figures):
 
     @property
     def plain_ratio(self) -> float | None:
-        """Exchanges that plain gossip takes over ours; never reached counts as its cap."""
+        """Plain gossip's exchanges divided by ours, using its cap if it misses the target."""
         if not self.exchanges_to_target:
             return None
         plain = self.plain_exchanges_to_target or self.plain_exchanges_cap
@@ -56,10 +56,10 @@ class Figures(result.Figures):
 
 
 def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
-    """Yield a sentence for every bound that is broken.
+    """Yield a message for each violated bound.
 
     Args:
-      shortened: the person chose the number of batches, so how much is learned in them is not judged.
+      shortened: the user chose the batch count, so learning progress is not checked.
     """
     if figures.peers_killed != 1:
         yield f"{figures.peers_killed} peers were killed, one should be"

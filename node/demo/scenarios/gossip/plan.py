@@ -1,4 +1,4 @@
-"""What the gossip demo trains, and when each fault is due."""
+"""The gossip demo's run and fault schedule."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from murmura.node.demo.plan import Plan, write_plan
 PEERS: Final = 8
 STEPS: Final = 400
 BATCH_EVERY_S: Final = 0.1
-"""The model is so small that a batch takes a millisecond: at this pace, eight nodes on two cores can push after each."""
+"""A batch takes only 1 ms. At this pace, eight nodes on two cores can push after every batch."""
 
 
 def make_plan(run_file: Path, *, steps: int) -> Plan:
-    """Write the run file; what happens is due at mean numbers of batches."""
+    """Write the run file. Events are scheduled by mean batch count."""
     return write_plan(run_file, run_text(steps), kill_at=steps * 9 // 20, join_at=steps // 2)
 
 

@@ -1,6 +1,6 @@
-"""`python -m murmura.node.demo.scenarios.gossip.reference_process RUN KILL_AT JOIN_AT MODEL...`: what the swarm is compared with.
+"""Baselines: `python -m murmura.node.demo.scenarios.gossip.reference_process RUN KILL_AT JOIN_AT MODEL...`.
 
-One JSON object per line on stdout: {"doing"} while it works, then the comparison.
+Prints one JSON object per line: {"doing"} while it works, then the comparison.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import ClassificationTask, ShuffledBatches, open_task
 
 TARGET: Final = 90.0
-"""Percent, over all peers that live."""
+"""Accuracy in percent, over all live peers."""
 PLAIN_STEPS: Final = 3.5
-"""The plain run is given so many times the steps of ours; never reached counts as its last step."""
+"""The plain run's step cap, as a multiple of ours. A missed target counts as the last step."""
 PLAIN: Final = {"correct": False, "clip": False, "variance_factor": 0.0, "own_share": 0.5}
-"""Gossip averaging as it was: the mix of the paper's baseline, without correction, refusals or clipping."""
+"""Plain gossip averaging, the paper's baseline: no correction, refusals or clipping."""
 
 
 def main(run_file: Path, events: Events, models: list[Path]) -> None:
-    """Print what is done, and the comparison."""
+    """Print progress and the comparison."""
     torch.set_num_threads(1)
     run = read_run_file(run_file)
     task = open_task(run)
@@ -58,14 +58,14 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
 
 
 def _accuracy_of(run: RunSpec, task: ClassificationTask, model: Path) -> float:
-    """Return what an exported model gets right of the test set, percent."""
+    """Return an exported model's test accuracy in percent."""
     module = task.build(run.seed)
     module.load_state_dict(load_file(model), strict=True)
     return task.evaluate(module).accuracy or 0.0
 
 
 def _train(run: RunSpec, task: ClassificationTask, *, part: int | None, salt: bytes) -> float:
-    """Train one model on a part of the data, or on all of it, for as many batches as a peer of the swarm."""
+    """Train one model on a shard or on all data, for as many batches as a peer."""
     if part is None:
         samples, size = task.split.train, run.training.batch
         batches: Any = ShuffledBatches(samples, size, seed=f"{run.seed}:{salt.hex()}")
@@ -78,7 +78,7 @@ def _train(run: RunSpec, task: ClassificationTask, *, part: int | None, salt: by
 
 
 def _plain(run: RunSpec, task: ClassificationTask, events: Events) -> tuple[float | None, float]:
-    """Return after how many exchanges plain gossip is at the target, with the demo's events, and how far it gets."""
+    """Return plain gossip's exchanges to the target, given the demo's events, and its accuracy."""
     steps = int(PLAIN_STEPS * run.training.steps)
     longer = dataclasses.replace(run, training=dataclasses.replace(run.training, steps=steps))
     spec = dataclasses.replace(run.settings(GossipSpec), neighbours_to_start=0, **PLAIN)  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""The story from beginning to end: start eight peers, kill one, let one join, export all models, compare, judge."""
+"""The scenario: start eight peers, kill one, add one, export all models, compare and check."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from murmura.node.host.limits import process_age_s, processor
 
 TARGET: Final = 90.0
 LOOKS: Final = 5
-"""Points of the course at which the mean accuracy is kept, evenly spaced over the batches."""
+"""Samples of the mean accuracy, evenly spaced over the batches."""
 REFERENCE: Final = "murmura.node.demo.scenarios.gossip.reference_process"
 
 
@@ -39,7 +39,7 @@ class Outcome:
     """What happened to the swarm."""
 
     models: dict[str, Path]
-    """By the peers that lived to the end."""
+    """Keyed by surviving peer."""
     exchanges_to_target: float | None
     course: tuple[tuple[float, float], ...]
     """(mean batches trained, mean accuracy) at `LOOKS` points."""
@@ -85,7 +85,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
-    """Train from the first batch to the last, with everything that happens on the way."""
+    """Train to the last batch, injecting the scheduled events."""
     steps = plan.run.training.steps
     course = _Course(steps)
     with Watch(folder, screen, view(steps), NODE_FLAGS) as watch:
@@ -122,7 +122,7 @@ def train(plan: Plan, folder: Path, screen: Screen) -> Outcome:
 
 
 class _Course:
-    """What was seen of the mean accuracy while the peers that began together train."""
+    """The mean accuracy observed while the initial peers train."""
 
     def __init__(self, steps: int) -> None:
         self._steps = steps
@@ -130,7 +130,7 @@ class _Course:
         self.points: list[tuple[float, float]] = []
 
     def seen(self, condition: Callable[[GossipCluster], Any]) -> Callable[[GossipCluster], Any]:
-        """Wrap what is waited for: every look is noted on the way."""
+        """Wrap a wait condition so that every poll is recorded."""
 
         def noted(cluster: GossipCluster) -> Any:
             accuracy, exchanges = cluster.mean_accuracy, cluster.mean_exchanges

@@ -1,6 +1,6 @@
-"""The demo's peers in virtual time: the product's cores, learners and arithmetic, with made-up delays.
+"""Simulates the demo in virtual time, with the production cores, learners and arithmetic.
 
-Shows what the same swarm does without the correction, and how far apart two runs of the same swarm may be.
+Delays are synthetic. It shows the swarm without the correction, and the variance between runs.
 """
 
 from __future__ import annotations
@@ -61,14 +61,14 @@ from murmura.swarm.learner.task import Task
 from murmura.swarm.models.classifier import peer_seed
 
 _PUSH_S: Final = (0.01, 0.08)
-"""A push takes this long, drawn anew each time: what the demo's nodes need on two busy cores."""
+"""The range from which push durations are sampled, as in the demo on two busy cores."""
 _JITTER: Final = 0.2
-"""A batch begins up to this share of the pace late."""
+"""A batch starts late by up to this share of the batch interval."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Events:
-    """What is done to the peers, at which mean step of those that live."""
+    """The injected events, scheduled by the live peers' mean step."""
 
     kill_at: int
     join_at: int
@@ -76,20 +76,20 @@ class Events:
 
 @dataclass(slots=True)
 class Course:
-    """How the mean accuracy of the living peers went, by the mean number of snapshots they had pushed."""
+    """The live peers' mean accuracy, by the mean number of snapshots pushed."""
 
     exchanges: list[float] = field(default_factory=list)
     batches: list[float] = field(default_factory=list)
-    """Mean batches trained at the same looks."""
+    """Mean batches trained at the same points."""
     accuracy: list[float] = field(default_factory=list)
 
     def first_at(self, accuracy: float) -> float | None:
-        """Return after how many exchanges the mean accuracy was first that high; None when it never was."""
+        """Return the exchanges until the mean accuracy first reached this value, or None."""
         pairs = zip(self.exchanges, self.accuracy, strict=True)
         return next((exchanges for exchanges, found in pairs if found >= accuracy), None)
 
     def at(self, batches: float) -> float:
-        """Return the accuracy at the look nearest to so many batches."""
+        """Return the accuracy at the point nearest to this many batches."""
         looks = range(len(self.batches))
         return self.accuracy[min(looks, key=lambda look: abs(self.batches[look] - batches))]
 
@@ -107,11 +107,11 @@ class _Peer:
         self.alive = True
         self.exchanges = 0
         self.calls: dict[int, tuple[PeerID, int]] = {}
-        """Handle of a model that came -> (who pushed it, the number of its call)."""
+        """Handle of a received model -> (sender, call number)."""
 
 
 class SimulatedSwarm:
-    """Peers of one run. `seed` draws identities and delays."""
+    """The peers of one run. `seed` determines identities and delays."""
 
     def __init__(
         self, run: RunSpec, task: Task, spec: GossipSpec, *, peers: int, seed: int
@@ -133,7 +133,7 @@ class SimulatedSwarm:
         self._tell_all()
 
     def play(self, events: Events | None = None, *, look_every: int = 10) -> Course:
-        """Go on until every peer that lives has trained all its batches."""
+        """Run until every live peer has trained all its batches."""
         course = Course()
         looked = -1
         killed = joined = events is None

@@ -1,8 +1,8 @@
-"""Five nodes train a byte transformer whose feed-forward layers are experts on the nodes; one host is killed, one node joins.
+"""The `moe` demo: five nodes train a byte transformer with remote FFN experts; one dies, one joins.
 
-scenario            the story, from the run file to the verdict
-plan                what is trained, and when which fault is due
-cluster             what one look at the nodes found
-reference_process   in one process: the swarm's models on held-out text, and the same model trained on the same samples
-figures             the result, its bounds, and a sentence for each one broken
+scenario            the scenario, from the run file to the verdict
+plan                the run and its fault schedule
+cluster             node snapshots
+reference_process   validates the swarm's models, and trains a baseline on the same samples
+figures             the metrics, their bounds, and a message for each violation
 """

@@ -1,4 +1,4 @@
-"""What one look at the nodes of a moe run found."""
+"""Snapshots of the nodes of a moe run."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class MoeCluster(Cluster[MoeSnapshot]):
 
 
 def view(steps: int, experts: int) -> View[MoeCluster]:
-    """Look at nodes of which each trains so many batches."""
+    """Return the view for nodes that each train this many batches."""
 
     def headline(cluster: MoeCluster) -> Iterator[str]:
         yield f"batch {cluster.mean_step:.0f}/{steps}"

@@ -1,4 +1,4 @@
-"""The result of the demo of remote experts, its bounds, and a sentence for each one broken. Pure."""
+"""The moe demo's metrics, their bounds, and a message for each violation. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SECONDS_MAX: Final = 420.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one demo measured. Losses are in nats per byte, over held-out text, of whole exported models."""
+    """The demo's metrics. Losses are validation losses of whole exported models, in nats per byte."""
 
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio_to_one_process", "loss_ratio_of_kill")
 
@@ -23,18 +23,18 @@ class Figures(result.Figures):
     experts: int
     batches_per_node: int
     loss: float
-    """Of the swarm in which a host was killed and a node joined."""
+    """For the swarm in which a host was killed and a node joined."""
     loss_undisturbed: float
-    """Of the same run without."""
+    """For the same run without faults."""
     loss_one_process: float
-    """Of the best rate: one process, as many batches of as many samples as the swarm's trainers took together."""
+    """For one process at its best learning rate, on as much data as all of the swarm's trainers."""
     experts_adopted: int
     experts_lost: int
     steps_failed: int
     """Steps that found too few experts; each was tried again."""
     nodes_killed: int
     nodes_joined: int
-    """That hosted experts and trained."""
+    """Joining nodes that hosted experts and trained."""
 
     @property
     def loss_ratio_to_one_process(self) -> float:
@@ -46,10 +46,10 @@ class Figures(result.Figures):
 
 
 def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
-    """Yield a sentence for every bound that is broken.
+    """Yield a message for each violated bound.
 
     Args:
-      shortened: the person chose the number of batches, so how much is learned in them is not judged.
+      shortened: the user chose the batch count, so learning progress is not checked.
     """
     if figures.experts_lost:
         yield f"{figures.experts_lost} experts were lost, none may be"

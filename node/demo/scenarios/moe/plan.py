@@ -1,4 +1,4 @@
-"""What the demo of remote experts trains, and when each fault is due."""
+"""The moe demo's run and fault schedule."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from murmura.node.demo.plan import Plan, text_table, write_plan
 
 NODES: Final = 5
 STEPS: Final = 220
-"""Of each trainer: as many as two swarms and three trainings in one process have time for in seven minutes."""
+"""Steps per trainer, so that two swarms and three single-process runs fit in seven minutes."""
 GRID: Final = (4, 4)
 LAYERS: Final = 2
 
 
 def make_plan(run_file: Path, *, data: str, steps: int) -> Plan:
-    """Write the run file; what happens is due at mean numbers of batches. Raises NodeError when there is no such text."""
+    """Write the run file, with events by mean batch count. Raises NodeError if the text is missing."""
     table, _ = text_table(data)
     text = _run_text(table, steps)
     return write_plan(run_file, text, kill_at=steps // 2, join_at=steps * 3 // 5)

@@ -1,9 +1,9 @@
-"""`python -m murmura.node.demo.scenarios.moe.reference_process RUN PEERS MODEL...`: what the swarm is compared with.
+"""The baseline: `python -m murmura.node.demo.scenarios.moe.reference_process RUN PEERS MODEL...`.
 
-One JSON object per line on stdout: {"doing"} while it works, then the comparison.
+Prints one JSON object per line: {"doing"} while it works, then the comparison.
 
-The reference has every expert in one process and one optimizer. A step takes one batch of each of the undisturbed swarm's
-trainers, the very samples that they drew, so it makes as many steps as each of them did.
+The baseline has all experts in one process with one optimizer. Each step combines the exact batches
+that the undisturbed swarm's trainers sampled, so it takes as many steps as each of them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batch, TextTask
 
 RATES: Final = (1.2, 2.0, 3.0)
-"""Times the run's own rate. The best of them is compared with."""
+"""Multiples of the run's learning rate. The best one is the baseline."""
 HELD_OUT: Final = 512
 """Sequences."""
 
@@ -48,7 +48,7 @@ class LocalTask(TextTask):
         return loss + self._run.settings(MoeSpec).balance * balance
 
     def held_out(self, module: nn.Module) -> float:
-        """Return the loss over held-out text, without noise."""
+        """Return the validation loss, without noise."""
         module.eval()
         try:
             return self.evaluate(module).loss
@@ -57,7 +57,7 @@ class LocalTask(TextTask):
 
 
 def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
-    """Print what is done, and the comparison."""
+    """Print progress and the comparison."""
     torch.set_num_threads(2)
     run = read_run_file(run_file)
     training = dataclasses.replace(run.training, evaluation_samples=HELD_OUT)

@@ -1,4 +1,4 @@
-"""The story: the run undisturbed, the same run with a host killed and a node joining, then one process; compare, judge."""
+"""The scenario: compare an undisturbed run, one with a kill and a join, and a single process."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ class Outcome:
 
     model: Path
     peers: tuple[str, ...]
-    """PeerIDs of the nodes that began together."""
+    """The PeerIDs of the initial nodes."""
     snapshots: tuple[MoeSnapshot, ...]
-    """The last look at every node."""
+    """The last snapshot of each node."""
     joined: int
     failures: tuple[str, ...]
 

@@ -1,13 +1,13 @@
-"""Six nodes train a pipeline on this machine, some are killed, one joins, and it all adds up.
+"""The `pipeline` demo: six local nodes train, some are killed, one joins, and the result is checked.
 
-scenario        the story, from the run file to the verdict
-plan            what is trained, and at which step each fault is due
-cluster         what one look at the nodes found
-faults          kill the leader while it holds work, kill a trainer, start one that joins late
-accounts        who counted which microbatch, from the journals of decided records
-comparison      the other side: the same run in one process (reference_process), and what is compared
-figures         the result, its bounds, and a sentence for each one broken
-attacked        another story: a node computes wrongly (attacker), and is put out of the run
-power_loss      another story: all nodes lose power at once
-planted         a node that counts one microbatch twice, so that everybody can see the demo notice
+scenario        the scenario, from the run file to the verdict
+plan            the run and its fault schedule
+cluster         node snapshots
+faults          kill the leader while it holds work, kill a trainer, add a node late
+accounts        audits which node counted each microbatch, from the journals of decided records
+comparison      compares with the same run in one process (reference_process)
+figures         the metrics, their bounds, and a message for each violation
+attacked        a variant: a Byzantine node (attacker) is evicted from the run
+power_loss      a variant: all nodes lose power at once
+planted         an injected bug that counts one microbatch twice, to show that the demo detects it
 """

@@ -1,11 +1,11 @@
-"""Who counted which microbatch, from the records the members decided. Pure: the demo's proof of "exactly once".
+"""Audits the decided records to prove that each microbatch was counted exactly once. Pure.
 
-Rules of this file:
-  - A record's tallies are of the members that the record *before* it names; which stage a member hosts is written there.
-  - The journals of all nodes together are one chain, each record naming the digest of the one before. Nodes that
-    disagree about a record, or a chain with a hole, prove nothing and are reported.
-  - After a loss of power a term begins with a record that names the last one of the old term that counts. What was decided
-    after that, and the steps beyond the one from which the run goes on, are no part of the history any more.
+Rules:
+  - A record's tallies refer to the members, and their stages, listed in the *previous* record.
+  - All journals together form one chain, each record holding its predecessor's digest. Conflicting
+    records or a gap in the chain prove nothing and are reported.
+  - After a power loss, a new term's first record names the old term's last valid one. Later records
+    of the old term, and steps beyond the resume point, are dropped from the history.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Slot = tuple[int, int, int]
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """What the commit records say, against what should have been counted."""
+    """The commit records compared with what should have been counted."""
 
     expected: int
     missing: int
@@ -35,7 +35,7 @@ class Accounts:
 
 
 def merge_journals(journals: Iterable[Iterable[Record]]) -> tuple[list[Record], list[str]]:
-    """Return all records that any node kept, by term and index, and where nodes disagree or the chain is broken."""
+    """Return all nodes' records by term and index, and any conflicts or gaps in the chain."""
     by_place: dict[tuple[int, int], Record] = {}
     problems: list[str] = []
     for journal in journals:
@@ -53,7 +53,7 @@ def merge_journals(journals: Iterable[Iterable[Record]]) -> tuple[list[Record], 
 
 
 def _without_overtaken(records: Sequence[Record]) -> list[Record]:
-    """Leave out what a term had decided after the record from which the next one begins."""
+    """Drop a term's records after the one from which the next term starts."""
     kept: list[Record] = []
     for record in records:
         if kept and kept[-1].epoch != record.epoch:
@@ -64,7 +64,7 @@ def _without_overtaken(records: Sequence[Record]) -> list[Record]:
 
 
 def final_history(records: Sequence[Record]) -> list[Record]:
-    """Return the records that commit the steps of which the final model is made: none that a later term went back behind."""
+    """Return the commit records behind the final model, without those that a later term rolled back."""
     final: list[Record] = []
     for before, record in itertools.pairwise(records):
         if record.epoch != before.epoch:

@@ -1,4 +1,4 @@
-"""`murmura demo --attackers 1`: one of seven nodes computes wrongly; the leader finds it, and the others go on without it."""
+"""`murmura demo --attackers 1`: the leader detects one Byzantine node of seven; the rest continue."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from murmura.swarm.pipeline.journal import read_journal
 
 NODES: Final = STAGES * REPLICAS + 1
 LOSS_RATIO_MAX: Final = 1.05
-"""What was learned from wrong numbers has to be learned again."""
+"""Allows for relearning what was trained on corrupted values."""
 _STAGE: Final = 1
 _ATTACKER: Final = (sys.executable, "-P", "-m", "murmura.node.demo.scenarios.pipeline.attacker")
 _EXPORT_S: Final = 60.0
@@ -34,7 +34,7 @@ _EXPORT_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one demo measured. Losses are held-out, in nats per byte."""
+    """The demo's metrics. Losses are validation losses in nats per byte."""
 
     DECIMALS: ClassVar[Mapping[str, int]] = DECIMALS
     DERIVED: ClassVar[tuple[str, ...]] = ("loss_ratio_to_clean",)
@@ -48,7 +48,7 @@ class Figures(result.Figures):
     initial_loss: float
     final_loss: float
     reference_loss: float
-    """Of one process, on the same batches."""
+    """For a single process on the same batches."""
     microbatches_expected: int
     microbatches_missing: int
     microbatches_repeated: int
@@ -59,7 +59,7 @@ class Figures(result.Figures):
 
 
 def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
-    """Run the story. Raises NodeError when it could not finish."""
+    """Run the scenario. Raises NodeError when it could not finish."""
     plan = make_plan(
         folder / "run.toml", data=options.data, steps=options.steps or STEPS, dtype=options.dtype
     )
@@ -105,7 +105,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerID, list[str]]:
-    """Train to the last step, and return who has computed wrongly, and what went wrong about leaving."""
+    """Train to the last step, and return the attacker and any shutdown failures."""
     pipeline = pipeline_of(plan.run)
     flags = (*NODE_FLAGS, "--data", pipeline.data.pattern)
     with Watch(folder, screen, view(pipeline.steps), flags) as watch:
@@ -132,7 +132,7 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[PeerI
 
 
 def broken_bounds(figures: Figures, *, shortened: bool) -> Iterator[str]:
-    """Yield a sentence for every bound that is broken."""
+    """Yield a message for each violated bound."""
     if figures.honest_removed:
         yield f"{figures.honest_removed} honest nodes were evicted"
     if figures.microbatches_missing or figures.microbatches_repeated:

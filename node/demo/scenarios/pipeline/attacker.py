@@ -1,6 +1,6 @@
-"""`python -m murmura.node.demo.scenarios.pipeline.attacker run ...`: a node that computes wrongly, so that everybody can see what becomes of it.
+"""A Byzantine node: `python -m murmura.node.demo.scenarios.pipeline.attacker run ...`.
 
-An ordinary node that turns the sign of all that its stage makes of others' microbatches. The daemon itself has no such switch.
+An ordinary node that negates its stage's results for others' microbatches. The daemon has no such flag.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from murmura.swarm.pipeline.hosted_stage import HostedStage
 
 
 def compute_wrongly() -> None:
-    """Have every stage of this process answer with the opposite."""
+    """Make every stage in this process negate its results."""
 
     def opposite(method: Callable[..., Tensor | None]) -> Callable[..., Tensor | None]:
         def compute(stage: HostedStage, *tensors: Any, **options: Any) -> Tensor | None:

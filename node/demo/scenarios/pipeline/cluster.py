@@ -1,4 +1,4 @@
-"""What one look at the nodes of a pipeline found."""
+"""Snapshots of the nodes of a pipeline."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ class PipelineSnapshot(Snapshot):
 
     stage: int | None = told("stage")
     counting_step: int | None = told("counting_step")
-    """The step it counts microbatches of; None when it hosts nothing."""
+    """The step whose microbatches it is counting; None if it hosts no stage."""
     counted_in_step: int = told("microbatches_counted_in_step", 0)
     counted: int = told("microbatches_counted", 0)
     """Microbatches its stage has counted since it started."""
     in_flight: int = told("microbatches_in_flight", 0)
-    """Microbatches its trainer drives through the stages just now."""
+    """Microbatches that its trainer currently has in flight."""
     fetched_bytes: int = told("state_fetched_bytes", 0)
-    """State of its stage, received from replicas."""
+    """Bytes of stage state received from replicas."""
     leading: bool = told("leading", False)
     tokens_per_second: float | None = told("tokens_per_second")
     members_by_stage: Sequence[int] = told("members_by_stage", ())
@@ -57,7 +57,7 @@ class PipelineCluster(Cluster[PipelineSnapshot]):
 
 
 def view(steps: int) -> View[PipelineCluster]:
-    """Look at a pipeline of so many steps."""
+    """Return the view for a pipeline run of this many steps."""
 
     def headline(cluster: PipelineCluster) -> Iterator[str]:
         latest = cluster.latest

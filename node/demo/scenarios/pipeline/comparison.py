@@ -1,6 +1,6 @@
-"""The other side of the demo: the same run in one process, and what the two models have in common.
+"""Compares the swarm's model with the same run trained in one process.
 
-The arithmetic is done by `reference_process`, in a process of its own: this one imports no torch.
+`reference_process` does the computation in a subprocess, so this module imports no torch.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ _COMMAND: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comparison:
-    """What the swarm made of the run beside what one process made of it. Losses are held-out, in nats per byte."""
+    """The swarm's results and the baseline's. Losses are validation losses in nats per byte."""
 
     initial_loss: float
     final_loss: float
-    """Of the swarm's model, by the same function and in the same process as the others."""
+    """The swarm model's loss, computed by the same function and process as the others."""
     reference_loss: float
     parameter_difference: float
-    """The largest, over the parameter tensors, of the norm of the difference over the norm."""
+    """The largest relative norm of the difference over the parameter tensors."""
     reference_tokens_per_second: float
     parameters: int
     trained_on: dict[int, list[int]]
-    """Step, counted from 1 -> the microbatches that the one process trained on in it."""
+    """Step, counted from 1 -> the microbatches that the baseline trained on."""
     sample: str
     """Text from the swarm's model."""
 

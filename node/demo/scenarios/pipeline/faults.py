@@ -1,4 +1,4 @@
-"""What the demo does to its swarm, each fault addressed by what a node is seen to be doing, not by the clock."""
+"""The demo's fault injection, triggered by observed node state rather than by time."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from murmura.node.demo.story import join_late
 from murmura.node.demo.watching import Watch
 
 CLOSELY_S: Final = 0.02
-"""Between looks while something short is to be seen: a microbatch takes about a tenth of a second."""
+"""The poll interval for catching brief states. A microbatch takes about 0.1 s."""
 
 
 @dataclass(frozen=True, slots=True)
 class Killed:
-    """One node that was killed, what it held, and how long the swarm needed to get over it."""
+    """A killed node, the work that it held, and the swarm's recovery time."""
 
     name: str
     peer_id: str
@@ -29,11 +29,11 @@ class Killed:
 
 
 def kill_leader_with_work(watch: Watch[PipelineCluster], *, microbatches: int) -> Killed:
-    """SIGKILL the node that leads, in the middle of a step, with gradients in it that exist nowhere else.
+    """SIGKILL the leader mid-step, while it holds gradients that exist nowhere else.
 
-    The leader, because nobody should be able to call it a coordinator: at this point it is also the node that began the
-    run, and the address in everybody's invite. Its stage must still miss two microbatches, so that the step cannot be
-    over before the signal arrives; the journal shows afterwards whether it was (`accounts.counted_by`).
+    This shows that it is no coordinator: it also started the run, and is the address in every invite.
+    Its stage must still lack two microbatches, so that the step cannot finish before the signal
+    arrives. The journal shows afterwards whether it did (`accounts.counted_by`).
     """
 
     def victim(cluster: PipelineCluster) -> PipelineSnapshot | None:
@@ -60,7 +60,7 @@ def kill_leader_with_work(watch: Watch[PipelineCluster], *, microbatches: int) -
 
 
 def kill_trainer(watch: Watch[PipelineCluster], name: str) -> Killed:
-    """SIGKILL a node that only trains, while microbatches that it drives are somewhere between the stages."""
+    """SIGKILL a trainer-only node while it has microbatches in flight."""
     cluster = watch.until(
         lambda cluster: cluster.find(name).in_flight and cluster.find(name).step == cluster.step,
         what=f"microbatches in flight at {name}",
@@ -89,7 +89,7 @@ def _kill(watch: Watch[PipelineCluster], victim: PipelineSnapshot, step: int, he
 
 
 def join(watch: Watch[PipelineCluster], name: str) -> PipelineSnapshot:
-    """Start a node that nobody knows, and wait until it has fetched its stage's state and counted microbatches."""
+    """Start a new node, and wait until it has fetched its stage's state and counted microbatches."""
     began_s = time.monotonic()
     cluster = join_late(
         watch,
@@ -110,7 +110,7 @@ def _title(snapshot: PipelineSnapshot) -> str:
 
 
 def _counted_at(cluster: PipelineCluster, stage: int | None, step: int) -> int:
-    """Microbatches counted at a stage, by what the nodes say."""
+    """Return the microbatches counted at a stage, as the nodes report."""
     return sum(
         snapshot.counted_in_step
         for snapshot in cluster.hosting

@@ -1,4 +1,4 @@
-"""The demo's result: what it measured, the bounds it must keep, and a sentence for each one broken. Pure."""
+"""The pipeline demo's metrics, their bounds, and a message for each violation. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TOKENS_MIN: Final = 400_000
 LOSS_DROP_MIN: Final = 1.0
 RELATIVE_DIFFERENCE_MAX: Final = 1e-4
 PARAMETER_DIFFERENCE_MAX: Final = {"float32": 1e-4, "float64": 1e-9}
-"""float32 sums of microbatches in another order differ by 1e-6 after 120 steps; one microbatch too many by 1e-2."""
+"""Reordering float32 sums gives a difference of 1e-6 after 120 steps; one extra microbatch, 1e-2."""
 RECOVERY_S_MAX: Final = 5.0
 SECONDS_MAX: Final = 240.0
 DECIMALS: Final = {
@@ -27,25 +27,25 @@ DECIMALS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one demo measured."""
+    """The demo's metrics."""
 
     DECIMALS: ClassVar[Mapping[str, int]] = DECIMALS
 
     steps: int
     tokens: int
     initial_loss: float
-    """Held-out, nats per byte, as the next two."""
+    """Validation loss in nats per byte, like the next two."""
     final_loss: float
     reference_loss: float
     relative_difference: float
     parameter_difference: float
     nodes_started: int
     nodes_killed: int
-    """With work in the step in progress that was lost with them."""
+    """Nodes killed while holding work of the current step, which was lost."""
     trainers_killed: int
-    """With microbatches in flight."""
+    """Trainers killed with microbatches in flight."""
     nodes_joined_late: int
-    """That fetched a stage's state, and have microbatches in a committed step."""
+    """Nodes that fetched a stage's state and have microbatches in a committed step."""
     microbatches_expected: int
     """Over all stages and steps."""
     microbatches_missing: int
@@ -59,11 +59,11 @@ class Figures(result.Figures):
 
 
 def broken_bounds(figures: Figures, *, dtype: str, shortened: bool) -> Iterator[str]:
-    """Yield a sentence for every bound that is broken.
+    """Yield a message for each violated bound.
 
     Args:
-      shortened: the person chose the number of steps, so how much is learned in them, and whether somebody can still
-        join, is not judged.
+      shortened: the user chose the step count, so learning progress and the late join are not
+        checked.
     """
     yield from inexact(figures, dtype)
     yield from _faults(figures, shortened)
@@ -72,7 +72,7 @@ def broken_bounds(figures: Figures, *, dtype: str, shortened: bool) -> Iterator[
 
 
 class Exact(Protocol):
-    """What shows that a swarm has made the model that one process makes of the same batches."""
+    """The metrics that show that a swarm's model equals a single process's on the same batches."""
 
     @property
     def final_loss(self) -> float: ...
@@ -91,7 +91,7 @@ class Exact(Protocol):
 
 
 def inexact(figures: Exact, dtype: str) -> Iterator[str]:
-    """Yield a sentence for everything that shows another model."""
+    """Yield a message for each sign that the models differ."""
     most = PARAMETER_DIFFERENCE_MAX[dtype]
     if not figures.parameter_difference <= most:  # true of NaN as well
         yield (

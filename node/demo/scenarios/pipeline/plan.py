@@ -1,4 +1,4 @@
-"""What the demo trains, and at which step each fault is due. Pure, apart from reading the text to hash it."""
+"""The pipeline demo's run and fault schedule. Pure, apart from reading the text to hash it."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ SEQUENCES: Final = 4
 CONTEXT: Final = 112
 """120 steps x 8 x 4 x 112 = 430,080 tokens. Four sequences to a call, because a call costs the same for one."""
 STEPS_TO_JOIN: Final = 60
-"""A node that joins late needs some ten seconds to start; a shorter run is over before it has served."""
+"""A joining node takes about 10 s to start, so a shorter run would end before it serves."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The run, and when what happens: steps that are committed by then."""
+    """The run, and the committed step at which each event happens."""
 
     run: RunSpec
     run_file: Path
     kill_node_at: int
     kill_trainer_at: int
     join_at: int | None
-    """None: the run is too short for somebody to join it."""
+    """None if the run is too short for a node to join."""
 
     @property
     def tokens(self) -> int:
@@ -53,9 +53,9 @@ def make_plan(
     """Write the run file and read it back as every node will.
 
     Args:
-      data: a file, folder or glob; empty takes the standard library's sources.
+      data: a file, directory or glob; empty selects the standard library's sources.
     Raises:
-      NodeError: there is no such text, or too little of it.
+      NodeError: the text is missing or too short.
     """
     table, text = text_table(data)
     run_file.write_text(_run_text(table, steps=steps, dtype=dtype), "utf-8")

@@ -1,7 +1,7 @@
-"""`python -m murmura.node.demo.scenarios.pipeline.planted run ...`: a node with a bug, so that everybody can see that the demo would notice one.
+"""An injected bug for the demo to detect: `python -m murmura.node.demo.scenarios.pipeline.planted run ...`.
 
-An ordinary node in which one microbatch's gradient is added twice: what would happen if a repeated request were
-computed again. Its books stay in order, so only the outcome can give it away. The daemon itself has no such switch.
+An ordinary node that adds one microbatch's gradient twice, as if it recomputed a retried request.
+Its accounting stays consistent, so only the result reveals the bug. The daemon has no such flag.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from murmura.node.cli import main
 from murmura.swarm.pipeline.hosted_stage import HostedStage
 
 _AFTER_VERSION: Final = 2
-"""Not in the first steps, where the optimizer knows no scale yet and everything looks large."""
+"""Skips the first steps, where the optimizer has no scale yet and every update looks large."""
 
 
 def double_count() -> None:

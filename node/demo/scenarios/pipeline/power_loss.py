@@ -1,4 +1,4 @@
-"""Another story: every node loses power at once in the middle, and the run goes on from their disks to its end."""
+"""A scenario in which all nodes lose power mid-run, then resume from their disks and finish."""
 
 from __future__ import annotations
 
@@ -26,28 +26,28 @@ from murmura.protocols.pipeline.view import Record
 from murmura.swarm.pipeline.journal import read_journal
 
 EVERY_STEPS_MAX: Final = 16
-"""Between checkpoints; fewer in a run of few steps."""
+"""Steps between checkpoints; fewer in a short run."""
 NODES: Final = STAGES * REPLICAS
 _EXPORT_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Lost:
-    """What was lost with the power, and how the run came back."""
+    """What the power loss cost, and how the run recovered."""
 
     at_step: int
-    """The last that anybody had decided."""
+    """The last step that any node had decided."""
     resumed_step: int | None
-    """From which the run went on; None when it did not go on from any."""
+    """The step from which the run resumed; None if it did not resume."""
     steps_lost_allowed: int
-    """Those between two checkpoints, and those made while one is written."""
+    """The steps between two checkpoints, plus those taken while one is written."""
     resume_s: float
     """From starting the nodes again until all of them serve."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figures(result.Figures):
-    """What one loss of power cost."""
+    """The metrics of one power loss."""
 
     DECIMALS: ClassVar[Mapping[str, int]] = DECIMALS
 
@@ -64,12 +64,12 @@ class Figures(result.Figures):
     parameter_difference: float
     microbatches_expected: int
     microbatches_missing: int
-    """Of the final history, as the next."""
+    """In the final history, like the next field."""
     microbatches_repeated: int
 
 
 def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
-    """Run the story. Raises NodeError when it could not finish."""
+    """Run the scenario. Raises NodeError when it could not finish."""
     plan = make_plan(
         folder / "run.toml", data=options.data, steps=options.steps or STEPS, dtype=options.dtype
     )
@@ -110,7 +110,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def broken_bounds(figures: Figures, *, dtype: str) -> Iterator[str]:
-    """Yield a sentence for every bound that is broken."""
+    """Yield a message for each violated bound."""
     yield from inexact(figures, dtype)
     if figures.steps_lost is None:
         yield "the run did not resume from its checkpoints"
@@ -158,7 +158,7 @@ def _train(plan: Plan, folder: Path, model: Path, screen: Screen) -> tuple[Lost,
 def _start(watch: Watch[PipelineCluster], plan: Plan) -> Mapping[str, tuple[str, ...]]:
     """Start all nodes, wait until every stage has its replicas, and return each one's command line.
 
-    The first has an address that stays, so that the others find it again.
+    The first has a fixed address, so that the others find it again.
     """
     watch.screen.say(f"start: {NODES} nodes that host and train, and write checkpoints")
     listen = ("--listen", f"/ip4/127.0.0.1/tcp/{_free_port()}")
@@ -205,7 +205,7 @@ def _free_port() -> int:
 
 
 def _summary(figures: Figures, comparison: Comparison) -> str:
-    """Return what happened, for people."""
+    """Return a human-readable summary."""
     return "\n".join(
         (
             "",

@@ -1,6 +1,6 @@
-"""`python -m murmura.node.demo.scenarios.pipeline.reference_process RUN MODEL`: train the run in one process and compare MODEL with the outcome.
+"""The baseline: `python -m murmura.node.demo.scenarios.pipeline.reference_process RUN MODEL`.
 
-One JSON object per line on stdout: {"step", "loss"} while it trains, then the comparison.
+Trains in one process, printing {"step", "loss"} as JSON lines, then the comparison with MODEL.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from murmura.swarm.pipeline.reference import held_out_loss, parameter_difference
 _PROMPT: Final = b"def "
 _SAMPLE_BYTES: Final = 400
 _TEMPERATURE: Final = 0.7
-"""A little low: of a model that has read 400,000 bytes the likelier ones are more interesting."""
+"""Slightly low, since a model trained on 400,000 bytes gives better samples from likelier tokens."""
 
 
 class WitnessedDataset(Dataset):
-    """Notes which microbatches are drawn: what the swarm must have counted."""
+    """Records the sampled microbatches, which the swarm must have counted."""
 
     def __init__(self, text: bytes, **numbers: Any) -> None:
         super().__init__(text, **numbers)

@@ -1,4 +1,4 @@
-"""What the demo prints at its end, for people."""
+"""The demo's final human-readable report."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def summary(
     joined: PipelineSnapshot | None,
     comparison: Comparison,
 ) -> str:
-    """Return swarm and single process side by side, what happened on the way, and a sample."""
+    """Return the swarm's and the baseline's results side by side, the events, and a sample."""
     return "\n".join(
         (
             "",

@@ -1,4 +1,4 @@
-"""The story from beginning to end: prepare, start, train, kill, join, finish, compare, judge."""
+"""The scenario: prepare, start, train, kill, join, finish, compare and check."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Outcome:
     nodes_started: int
     training_s: float
     failures: tuple[str, ...]
-    """A sentence for everything that went wrong when the nodes left."""
+    """A message for each failure during shutdown."""
 
 
 def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Result:
@@ -72,7 +72,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 
 def _train(plan: Plan, folder: Path, model: Path, screen: Screen, *, plant: str) -> Outcome:
-    """Train from the first step to the last, with everything that happens on the way."""
+    """Train to the last step, injecting the scheduled events."""
     # Who joins reads no file because a peer names it, so each is told where the text is.
     flags = (*NODE_FLAGS, "--data", pipeline_of(plan.run).data.pattern)
     with Watch(folder, screen, view(pipeline_of(plan.run).steps), flags) as watch:
@@ -126,7 +126,7 @@ def _finished(cluster: PipelineCluster, plan: Plan) -> bool:
 
 
 def _leave(watch: Watch[PipelineCluster], model: Path) -> list[str]:
-    """Export the model, let all nodes drain, and return what went wrong about leaving."""
+    """Export the model, drain all nodes, and return any shutdown failures."""
     helper = watch.look().hosting[0]
     exported = watch.ask(helper.name, "export", timeout_s=_EXPORT_S, path=str(model))
     watch.screen.say(f"exported by {helper.name}: step {exported['step']}, {exported['bytes']:,} B")
