@@ -24,7 +24,7 @@ class Bridge:
         self._closed = False
 
     def call(self, fn: Callable[..., Awaitable[Result]], *args: Any) -> Result:
-        """Await `fn(*args)` in the event loop and return its result. Raises its errors or BridgeClosedError."""
+        """Return `await fn(*args)` from the event loop. Raises its errors or BridgeClosedError."""
         try:
             result: Result = trio.from_thread.run(self._run, fn, *args, trio_token=self._token)
             return result

@@ -104,7 +104,7 @@ class Export:
             ]
             try:
                 state = await fetch.run(hosts)
-            except FetchError as error:  # it may be changing hands
+            except FetchError as error:  # it may be moving to another host
                 problem = str(error)
                 self.peer.search.refresh()
                 await trio.sleep(self.context.run.settings(MoeSpec).refresh_s)

@@ -178,7 +178,7 @@ class RemoteMixtureOfExperts(nn.Module):
             dead = {column for column, _ in chosen} - {call.column for call in made}
             tried |= asked
             for column in dead:
-                tried[:, column] = True  # it failed for some: not asked again for others
+                tried[:, column] = True  # it failed for some groups, so skip it for all
             for call in made:
                 answered[call.groups, call.column] = True
             calls += made

@@ -120,7 +120,7 @@ class RemoteExperts:
         self.on_answer: Callable[[Answered, Tensor], None] = lambda answered, x: None
         """Called with a remote expert's response and its input rows."""
         self.on_absent: Callable[[ExpertUID, PeerID], None] = lambda uid, peer: None
-        """Called when a remote expert gives no usable output, for any stated reason: it could refuse forever."""
+        """Called when a remote expert gives no usable output, whatever reason it states (maybe forever)."""
         self.asked = 0
         self.absent = 0
         """Number of failed forward and backward calls."""
@@ -238,7 +238,7 @@ class RemoteExperts:
     async def _backward(self, answered: Answered, x: Tensor, grad_y: Tensor) -> Tensor | None:
         uid, output = answered.uid, answered.output
         if self._search.view.overtaken(uid, output.epoch, trio.current_time()):
-            # Its host has been replaced, and would step a copy that nobody asks any more.
+            # Its host has been replaced, and would step a copy that is no longer used.
             self.absent += 1
             return None
         if answered.peer == self._me and self._local is not None:

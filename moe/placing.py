@@ -235,7 +235,7 @@ class ExpertPlacing:
     def wire(self) -> Mapping[str, Endpoint]:
         return {EXPERTS_SERVICE: Endpoint(self.answer, lambda peer: _CONTROL)}
 
-    # --- what the mode tells ---
+    # --- events from the mode ---
 
     def nodes_seen(self, capacities: Mapping[PeerID, int]) -> None:
         """Record the run's nodes and how many experts each can host."""
@@ -281,7 +281,7 @@ class ExpertPlacing:
         self.replicas.drain()
         self._driver.feed(DrainWanted(trio.current_time()))
 
-    # --- what others fetch ---
+    # --- state served to peers ---
 
     def find_part(self, name: str) -> Part | None:
         """Return a hosted expert's state as it is now, for an export."""
@@ -450,7 +450,7 @@ class ExpertPlacing:
     async def _state_of(
         self, uid: ExpertUID, offer: SnapshotOffer, donors: Sequence[PeerID]
     ) -> Mapping[str, Tensor]:
-        """Return a host-signed state, from our copy or by fetching. Raises FetchError, RemoteProtocolError."""
+        """Return a host-signed state, local or fetched. Raises FetchError, RemoteProtocolError."""
         kept = await self.snapshots.tensors(uid, offer.root, self.expected)
         if kept is not None:
             return kept
@@ -471,7 +471,7 @@ class ExpertPlacing:
         fetch = Fetch(self._caller, self._codec, self.expected, part=name, version=offer.version)
         state = await fetch.run(donors)
         if state.root != offer.root:
-            # Nobody's fault that could be told: who signed may have signed for something else.
+            # No peer can be blamed: the signer may have signed a different state.
             raise FetchError("the state does not match its host's signature")
         return state
 
@@ -532,7 +532,7 @@ class ExpertPlacing:
 
     async def _leave(self) -> None:
         await self.replicas.told()
-        await self._disk.write_hosts(self.core)  # who has our experts now
+        await self._disk.write_hosts(self.core)  # record our experts' new hosts
         self._left()
 
     async def _hand_over(self, uid: ExpertUID, generation: int, peer: PeerID) -> None:
@@ -555,7 +555,7 @@ class ExpertPlacing:
         alive = False
         for _ in range(_PROBES):
             answer = await self.ask(peer, Probe(), deadline_s=_PROBE_S)
-            # Who is too busy to answer, or leaves, is there.
+            # A peer that is busy or draining is still alive.
             alive = isinstance(answer, Alive) or answer in ("busy", "draining")
             if alive:
                 break
@@ -579,7 +579,7 @@ class ExpertPlacing:
                 self.suspect(peer)
         return None
 
-    # --- what others ask ---
+    # --- request handlers ---
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Handle a call to the `experts` service. Raises Refusal, RemoteProtocolError."""
@@ -628,7 +628,7 @@ class ExpertPlacing:
         hosts = self._hosts(uid)
         verdict = self.snapshots.judge(uid, offer, hosts)
         if verdict == "overtaken":
-            for host_record in hosts[:1]:  # it may be dead, and the directory not know it yet
+            for host_record in hosts[:1]:  # it may be dead while still in the DHT
                 self.suspect(host_record.peer)
             raise Refusal("overtaken", "the DHT does not list you as that expert's host")
         if verdict != "fetch":

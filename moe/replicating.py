@@ -229,7 +229,7 @@ class ReplicaPlacing:
 
     async def told(self) -> None:
         """Wait until every notification has been delivered or has failed."""
-        await trio.lowlevel.checkpoint()  # what was begun just now counts
+        await trio.lowlevel.checkpoint()  # include tasks that have just started
         for over in tuple(self._releases):
             await over.wait()
 
@@ -253,7 +253,7 @@ class ReplicaPlacing:
         self.feed(Appointed(trio.current_time(), appoint, taken))
 
     async def answer_average(self, incoming: Incoming, message: Average) -> Answer:
-        """Blend a replica's parameters into ours and return the result. Raises Refusal, RemoteProtocolError."""
+        """Blend in a replica's parameters and return the result. Raises Refusal, RemoteProtocolError."""
         uid, generation = uid_untrusted(message.uid), message.epoch
         expert = self._peer.server.experts.get(uid)
         ours = expert is not None and not expert.replica and expert.epoch == generation
@@ -351,7 +351,7 @@ class ReplicaPlacing:
             if not isinstance(decode_message_untrusted(answer.message), Averaged):
                 raise RemoteProtocolError("the response to an averaging request must be Averaged")
             mean = _flat_untrusted(answer.tensors, expert)
-        # What it has learned meanwhile is kept.
+        # Progress made in the meantime is kept.
         await self._compute.run_own(expert.hosted.move, mean - sent)
         self._rows[key] = total
         return True

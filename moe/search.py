@@ -117,7 +117,7 @@ class ExpertSearch:
         statements = None
 
         def first(records: Sequence[DirectoryRecord]) -> None:
-            known = self._statements_untrusted(records, blame=False)  # they come again
+            known = self._statements_untrusted(records, blame=False)  # they will be read again
             self._look_ups.began_to_answer(prefix, known, asked_s=asked_s)
             self._tell_searches()
 

@@ -38,7 +38,7 @@ class ExpertSnapshots:
         self._kept: dict[ExpertUID, Snapshot] = {}
         """Backups of experts that others host or hosted, as recorded in the store."""
 
-    # --- of hosted experts ---
+    # --- hosted experts ---
 
     async def newest(self, uid: ExpertUID) -> Held | None:
         """Return a hosted expert's newest signed snapshot, retaking it if the expert has stepped."""
@@ -82,7 +82,7 @@ class ExpertSnapshots:
         """
         self.shelve(expert.uid, await self._signed_state(expert))
 
-    # --- kept for others ---
+    # --- backups for other hosts ---
 
     @property
     def kept(self) -> Mapping[ExpertUID, SnapshotOffer]:
@@ -111,7 +111,7 @@ class ExpertSnapshots:
     ) -> bool:
         """Keep a fetched snapshot, unless a better one arrived in the meantime."""
         snapshot = await self._made(uid, offer.epoch, offer.version, tensors)
-        if snapshot.manifest.root != offer.root:  # cut in chunks of another size than ours
+        if snapshot.manifest.root != offer.root:  # split with a different chunk size
             return False
         if not self._store.put(uid, offer, hosts()):
             return False
@@ -127,7 +127,7 @@ class ExpertSnapshots:
             return None
         return await self._codec.run_own(tensors_of, self._kept[uid], expected)
 
-    # --- of both kinds ---
+    # --- both kinds ---
 
     def offer_of(self, uid: ExpertUID) -> SnapshotOffer | None:
         """Return the offer of the newest local snapshot."""

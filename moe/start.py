@@ -39,7 +39,7 @@ def part_specs(run: RunSpec) -> dict[str, dict[str, TensorSpec]]:
     """Return the specs of the full training state of every part of a moe run."""
     model, spec = run.model, run.settings(MoeSpec)
     assert isinstance(model, ByteTransformerSpec)
-    nobody = cast("Any", None)  # only built, not asked
+    nobody = cast("Any", None)  # never called
     trunk = _specs(run, build_remote(model, spec, run.seed, nobody))
     uids = list(spec.uids(model.layers))
     expert = _specs(run, build_feed_forward(model, spec, uids[0], run.seed))

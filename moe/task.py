@@ -56,7 +56,7 @@ class MoeTask(TextTask):
         return None
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
-        """Return the scalar mean loss of a batch, plus router losses in training. Raises TooFewExpertsError."""
+        """Return the scalar mean loss, plus router losses in training. Raises TooFewExpertsError."""
         give_up_s = time.monotonic() + PATIENCE_S
         while True:
             try:

@@ -74,4 +74,4 @@ class Driver(Generic[EventT]):
         finally:
             self._pumping = False
         if self._wake_at_s() < self._sleeping_until_s:
-            self._kick.set()  # a core wants a tick before the one we sleep for
+            self._kick.set()  # a core needs a tick before our next wakeup

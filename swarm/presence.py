@@ -78,7 +78,7 @@ class Presence:
     async def _keep_announced(self) -> None:
         announced: bytes | None = None
         while True:
-            changed = self._changed  # taken first: it may change while the directory is told
+            changed = self._changed  # read first: it may change during the DHT write
             value = self._value
             if value is not None and value != announced:
                 await self._directory.announce(self._key, value, ANNOUNCED_S)

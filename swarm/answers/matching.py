@@ -78,7 +78,7 @@ def _repeats(expected: str, answer: str) -> bool:
 
 
 def _rewords(expected: str, answer: str, prompt: str) -> bool:
-    """Compare the numbers and names of a short statement that ends in one that the prompt lacks."""
+    """Compare numbers and names in a short statement that ends in one that the prompt lacks."""
     terms = expected.split()
     if len(terms) not in _STATEMENT_WORDS or _CLAUSE_BREAK.search(expected):
         return False

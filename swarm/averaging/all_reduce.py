@@ -187,7 +187,7 @@ class Averager:
         peers.
       committer: makes members sign their vectors. Either all peers of the run have one, or none.
       bandwidth: returns our link's bytes per second before each round; slow members reduce smaller
-        shards. 0 means unknown, and makes the shards equal. With a notary we always state 0, so
+        shards. 0 means unknown, and makes the shards equal. With a committer we always state 0, so
         that no member can claim a larger shard.
       bandwidth_max: members that state more are left out.
       look: requests a DHT lookup, whose result is passed to `found`.
@@ -196,7 +196,7 @@ class Averager:
         all peers, so it is off in runs that earlier releases can join.
       combine: replaces the mean of a chunk, unless it returns None.
       gathers: all-gather instead: the "mean" is the concatenation of the members' vectors, and
-        stays encoded. Needs a codec that is not direct, and no notary.
+        stays encoded. Needs a codec that is not direct, and no committer.
     """
 
     def __init__(
@@ -373,7 +373,7 @@ class Averager:
         return await self._owned(result, wanted)
 
     def _usable(self, spare: Tensor | None, vector: Tensor) -> Tensor | None:
-        """Return a buffer for the mean: `spare`, unless it is still served or a notary keeps means."""
+        """Return a buffer for the mean: `spare`, unless it is still served or a committer keeps means."""
         means = (held.mean.values for held in self._held.values() if held.mean)
         served = {mean.data_ptr() for mean in means if isinstance(mean, Tensor)}
         if spare is None or spare.data_ptr() in served or self._tools.committer is not None:

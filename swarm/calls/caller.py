@@ -105,7 +105,7 @@ class Caller:
                         await trio.sleep(_SWEEP_S)
                         await self._pool.close_idle()
                 finally:
-                    self._outboxes.close()  # first: nothing can be sent from a nursery that is ending
+                    self._outboxes.close()  # first, since a closing nursery cannot send
         finally:
             await self.aclose()
 
@@ -222,8 +222,8 @@ class Caller:
                 return pooled
             except BaseException as error:
                 await self._pool.discard(pooled)
-                # An old stream whose peer restarted: what was not sent whole was not carried out, so it can be
-                # sent again.
+                # A stale stream to a restarted peer. A partially sent request was not executed, so it
+                # can be sent again.
                 if not (pooled.reused and isinstance(error, StreamClosedError)):
                     raise
         raise AssertionError("a fresh channel is never a reused one")
@@ -252,7 +252,7 @@ class Caller:
         if head.kind is FrameKind.ERROR:
             error = _call_error(pooled.peer, head)
             if error.code == "bad-request":
-                raise error  # the peer cannot tell any more where our next frame begins
+                raise error  # the peer can no longer find the start of our next frame
             raise _RefusedRequest(error)
         if head.kind is not FrameKind.REPLY:
             raise RemoteProtocolError(

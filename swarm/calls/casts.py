@@ -97,7 +97,7 @@ class Outboxes:
                         message = await waiting.receive()
                 except trio.TooSlowError:
                     if waiting.statistics().current_buffer_used:
-                        continue  # one came in the very moment we gave up
+                        continue  # a cast arrived just as the timeout expired
                     return
                 pooled = await self._send_one(pooled, peer, service, message, waiting)
         finally:

@@ -150,7 +150,7 @@ class Channel:
         Args:
           limits: Called once the frame has started. None uses the channel's limits.
         """
-        if self._unpaid_bytes:  # waited for here, where it cannot look like the peer's slowness
+        if self._unpaid_bytes:  # wait here, so it does not count against the peer's pace
             unpaid_bytes, self._unpaid_bytes = self._unpaid_bytes, 0
             await self._rates.receiving(unpaid_bytes)
         if not self._pending:
@@ -268,15 +268,15 @@ def allocate(byte_count: int) -> memoryview:
     unused = _unused.get(byte_count)
     if unused:
         return unused.pop()
-    # Receiving 128 MB costs 0.10 s of processor time into fresh pages, 0.13 s into a bytearray. Huge pages are no gain to
-    # count on: 0.07 s when the machine has them at hand, 0.4 s when it has to make room for them.
+    # Receiving 128 MB takes 0.10 s of CPU time into fresh pages, and 0.13 s into a bytearray. Huge pages
+    # are unreliable: 0.07 s if they are available, but 0.4 s if the kernel must make room for them.
     return memoryview(mmap.mmap(-1, byte_count, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS))
 
 
 def recycle(data: memoryview) -> None:
     """Return an unused receive buffer, for the next tensor of its size.
 
-    Allocating pages costs a tenth of receiving into them. No data leaks, because a buffer is filled before it is read.
+    Allocating pages adds a tenth to the receive cost. No data leaks: buffers are filled before use.
     """
     kept = sum(size * len(free) for size, free in _unused.items())
     if data.nbytes >= _MAPPED_BYTES_MIN and kept + data.nbytes <= _UNUSED_BYTES_MAX:

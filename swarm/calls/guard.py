@@ -147,7 +147,7 @@ class Guard:
     def accept_stream(self, admission: Admission) -> bool:
         """Move a stream out of the non-member pool after a valid first frame. False if there is no room."""
         self._accepted.pop(admission.peer, None)
-        self._accepted[admission.peer] = None  # at the end: the dict is in order of the last time
+        self._accepted[admission.peer] = None  # reinserted to keep LRU order
         if len(self._accepted) > _ACCEPTED_PEERS_MAX:
             del self._accepted[next(iter(self._accepted))]
         if admission.pool is not Pool.STRANGERS:
@@ -241,13 +241,13 @@ class Guard:
         self._bytes[peer] -= byte_count
         if not self._bytes[peer]:
             del self._bytes[peer]
-        # All of them look again: the first in line may be held up by its own peer's budget, the others not.
+        # Wake all waiters: the first may be blocked by its own peer's budget while others are not.
         self._room.unpark_all()
 
     def fault(self, peer: PeerID, error: RemoteProtocolError) -> None:
         """Count a protocol violation against a peer. Bans are decided elsewhere, from evidence."""
         count = self._faults.pop(peer, 0) + 1
-        self._faults[peer] = count  # at the end: the dict is in order of the last fault
+        self._faults[peer] = count  # reinserted to keep the dict ordered by last fault
         if len(self._faults) > _FAULTY_PEERS_MAX:
             del self._faults[next(iter(self._faults))]
         # Powers of two only: a peer cannot fill our log by misbehaving faster.

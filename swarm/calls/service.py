@@ -191,7 +191,7 @@ class Service:
         assert refusal is not None
         self._traffic.streams_refused += 1
         count = self._traffic.streams_refused
-        if count & (count - 1) == 0:  # powers of two: strangers can cause it as often as they like
+        if count & (count - 1) == 0:  # powers of two: non-members can trigger this at will
             log.info(
                 "streams refused: service=%s count=%d last_peer=%s last_code=%s",
                 self._name,

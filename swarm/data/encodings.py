@@ -53,7 +53,7 @@ def encodings_of(head: bytes, named: str = "") -> tuple[str, ...]:
 def declared(label: str) -> str:
     """Return the encoding for a web page's charset label, or "" if runs do not support it."""
     name = label.strip().lower()
-    # What browsers do: pages that say latin-1 or ASCII are in fact in the code page of Windows.
+    # As in browsers: pages that declare latin-1 or ASCII are really Windows-1252.
     if name in ("iso-8859-1", "latin1", "latin-1", "us-ascii", "ascii"):
         return "cp1252"
     try:

@@ -56,7 +56,7 @@ def read_images(path: Path, *, sha256: str | None = None) -> Images:
         raise DataError(f"cannot read {path}: {error.strerror or error}") from error
     except zipfile.BadZipFile as error:
         raise DataError(f"{path} is not an .npz file, or is damaged") from error
-    except ValueError as error:  # numpy's word for pickled objects and for broken headers
+    except ValueError as error:  # numpy raises it for pickled objects and broken headers
         raise DataError(
             f"{path} has a non-numeric array (objects are never loaded): {error}"
         ) from error

@@ -130,7 +130,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     logging.disable()  # pypdf warns of every oddity
     requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # a library that prints does not print into our answers
+    os.dup2(2, 1)  # keep library output out of our responses
     armed = False
     for line in requests:
         path, form, encoding, column = json.loads(line)

@@ -46,7 +46,7 @@ def read_html(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         return
     body.strip_tags(list(_HTML_UNSEEN))
     for node in body.css("pre, textarea"):
-        # Its line ends and blanks are meant, those elsewhere are not.
+        # Whitespace is significant only here.
         node.replace_with(_BREAK + node.text().translate(_PROTECTED) + _BREAK)
     for node in body.css(_HTML_BLOCKS):
         node.insert_before(_BREAK)
@@ -161,7 +161,7 @@ class _WordReader:
             self._pieces.append(text)
 
     def _doctype(self, *_: Any) -> None:
-        # Word writes none. With one come entities, which can grow without end or name other files.
+        # Word never writes one. It would allow entities, which can expand endlessly or read files.
         raise UnreadableError("is not a Word document: it declares entities")
 
 

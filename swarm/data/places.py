@@ -58,7 +58,7 @@ def files_of(pattern: str) -> Iterator[tuple[str, Path]]:
     """Yield (name, path) sorted by name, skipping hidden files and compiled Python."""
     root, below = _split(pattern)
     if not below and root.is_file():
-        yield "", root  # one file: what it is called does not matter
+        yield "", root  # a single file's name does not matter
         return
     try:
         named = {path.relative_to(root).as_posix(): path for path in root.glob(below or "**/*")}
@@ -91,7 +91,7 @@ _CLUTTER: Final = frozenset(("desktop.ini", "thumbs.db", "ehthumbs.db", "icon\r"
 def ordered(files: Iterable[tuple[str, Path]]) -> list[tuple[str, Path]]:
     """Return (name, path) without system-generated files, in a machine-independent order."""
     found = [
-        # Macs take names apart into letters and accents, others keep them as they were typed.
+        # macOS decomposes accented letters in names; other systems keep them as typed.
         (unicodedata.normalize("NFC", name or path.name), name, path)
         for name, path in files
         if not any(_is_clutter(part) for part in (name or path.name).lower().split("/"))

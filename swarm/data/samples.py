@@ -42,7 +42,7 @@ class Split:
 def standardised(images: Images, *, held_out: float, seed: int) -> Split:
     """Split images, and scale them to mean 0 and deviation 1 over the training part. Raises DataError."""
     train, test = held_out_split(len(images.y), held_out=held_out, seed=seed)
-    # Of bytes, in double precision: every peer finds the same two numbers.
+    # Computed from bytes in float64, so every peer gets the same two values.
     seen = images.x[train]
     mean, deviation = float(seen.mean(dtype=np.float64)), float(seen.std(dtype=np.float64))
     x = torch.from_numpy(np.ascontiguousarray(images.x.transpose(0, 3, 1, 2))).float()

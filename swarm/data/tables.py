@@ -43,7 +43,7 @@ def csv_texts(stream: TextIO, column: str) -> Iterator[str]:
 
 def csv_rows(lines: Lines, *columns: str) -> tuple[list[str], Iterator[list[str]]]:
     """Return the header, which has one of these columns, and the rows. Both raise UnreadableError."""
-    # A limit of the whole process, whose default of 128 kB is less than an article may have.
+    # A process-wide limit, whose default of 128 kB is too small for an article.
     csv.field_size_limit(LINE_MAX)
     first = list(itertools.islice(lines, _HEADER_WITHIN))
     delimiter, skipped, header = _header(first, columns)
@@ -94,7 +94,7 @@ def jsonl_rows(lines: Lines) -> Iterator[Any]:
         try:
             yield json.loads(line)
         except (ValueError, RecursionError) as error:
-            problem = getattr(error, "msg", error)  # without the place: it counts lines of this one
+            problem = getattr(error, "msg", error)  # omit the position, which is within this line
             raise UnreadableError(f"is not valid JSON in line {lines.number}: {problem}") from error
 
 
@@ -140,7 +140,7 @@ def _header(lines: list[str], columns: Sequence[str]) -> tuple[str, int, list[st
     if not found:
         longest: list[str] = max((row for *_, row in rows), key=len, default=[])
         raise no_column(columns[0], longest)
-    # The earliest row; there the delimiter that cuts it in most cells.
+    # Prefer the earliest row, then the delimiter that splits it into the most cells.
     return min(found, key=lambda item: (item[1], -len(item[2])))
 
 

@@ -59,7 +59,7 @@ class GivenFiles:
         data = await trio.to_thread.run_sync(_read, given, call.chunk)
         if data is None and given.is_sparse:
             raise Refusal("not-here", "this node has only other chunks of that file")
-        if data is None:  # we would be taken for a liar
+        if data is None:  # or we would be blamed for corrupt data
             self._files.pop(call.part, None)
             raise Refusal("not-here", "that file has changed here")
         self.bytes_given += len(data)

@@ -95,7 +95,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         if self._model is not None:
             await self._own.offer(self._model.learner, self._averages, resources.compute)
 
-    # --- how it goes ---
+    # --- progress ---
 
     def _trained(self, trained: TrainedBatch, evaluation: Evaluation | None) -> None:
         self._pace.trained(trio.current_time(), trained.measured_loss, trained.samples)

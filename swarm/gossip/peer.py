@@ -355,7 +355,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             await self._hooks.stepped()
         self._driver.feed(RolledBack(trio.current_time()))
 
-    # --- pushes of ours ---
+    # --- outgoing pushes ---
 
     async def _push(self, effect: PushModel, part: Tensor) -> None:
         peer, push = effect.peer, effect.push
@@ -385,7 +385,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         wanted_s = _FIRST_PUSH_S if usual_s is None else 8 * usual_s
         return min(max(wanted_s, self._deadlines.floor_s), self._deadlines.ceiling_s)
 
-    # --- what others ask ---
+    # --- request handlers ---
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Handle one call or cast to the `gossip` service."""
@@ -468,7 +468,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
         signed = signed_bytes(self._context.run.run_id, self._context.me, unsigned)
         return replace(unsigned, signature=self._context.signer.sign(signed))
 
-    # --- a first model ---
+    # --- initial model ---
 
     async def _ask_offer(self, peer: PeerID) -> None:
         try:

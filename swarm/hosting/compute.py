@@ -213,11 +213,11 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
 
         return await trio.lowlevel.wait_task_rescheduled(withdraw)
 
-    # --- in the thread -----------------------------------------------------------------------------------------
+    # --- on the compute thread ---
 
     def _main(self) -> None:
         if self._nice:
-            # Linux gives every thread its own niceness, and new threads inherit it: torch's are started from this one.
+            # Niceness is per thread on Linux, and torch's threads inherit it from this one.
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), self._nice)
         try:
             with self.activity:

@@ -132,7 +132,7 @@ class TorchOptimizer:
             self._optimizer = self._make()
         elif step != self._next_step:
             self._optimizer.state[self._parameter] = self._state(step)
-        self._next_step = -1  # for the case that torch raises
+        self._next_step = -1  # in case torch raises
         for group in self._optimizer.param_groups:
             group["lr"] = rate
         self._parameter.grad = gradient

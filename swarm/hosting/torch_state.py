@@ -65,7 +65,7 @@ def state_form(make: MakeTorch, *, like: Tensor) -> StateForm:
 
 def closure_problem(optimizer: torch.optim.Optimizer) -> str | None:
     """Return an error message if the optimizer re-evaluates the loss within a step, like LBFGS."""
-    # The class's own method: schedules put a wrapper into the object.
+    # Use the class's method, because LR schedulers wrap the instance's.
     _, *known = inspect.signature(type(optimizer).step).parameters.values()
     wanted = [
         parameter.name

@@ -187,7 +187,7 @@ def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
 
     try:
         tensors = {name: t for file in files for name, t in load_file(file).items()}
-        # Without a folder's name the library looks at nothing but what it is given.
+        # Without a directory name, the library reads only what it is given.
         with quietly():
             network, told = MODEL_FOR_CAUSAL_LM_MAPPING[type(config)].from_pretrained(
                 None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True

@@ -69,7 +69,7 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
     if not cut.is_first:
         base.set_input_embeddings(None)
         for child, module in list(base.named_children()):
-            if isinstance(module, nn.Embedding):  # of positions, which the first stage has added
+            if isinstance(module, nn.Embedding):  # positions, already added by the first stage
                 setattr(base, child, _Nothing())
     if not cut.is_last:
         for child, _ in list(base.named_children()):
@@ -101,7 +101,7 @@ def build_cut(
 @functools.lru_cache(maxsize=8)
 @offline()
 def check_cut(folder: Path) -> None:
-    """Compare a tiny copy's stages with the whole, forward and backward. Raises DataError naming the model."""
+    """Check a tiny copy's split, forward and backward. Raises DataError naming the model."""
     config = open_config(folder, tied=False)
     kind = config.model_type
     try:

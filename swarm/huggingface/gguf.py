@@ -25,13 +25,13 @@ def unpack_gguf(file: Path) -> Path:
     import gguf  # noqa: F401 - transformers reads the file with it, and says less when it is missing
 
     partial = folder.with_name(folder.name + PARTIAL_SUFFIX)
-    shutil.rmtree(partial, ignore_errors=True)  # of a time when this was broken off
+    shutil.rmtree(partial, ignore_errors=True)  # left over from an interrupted attempt
     try:
         _unpack(file, partial)
         partial.rename(folder)
     except OSError as error:
         raise DataError(f"cannot unpack {file}: {error}") from error
-    except Exception as error:  # there are files of every kind and age
+    except Exception as error:  # GGUF variants and versions fail in many ways
         raise DataError(
             f"{file} cannot be unpacked: {type(error).__name__}: {str(error)[:200]}"
         ) from error
@@ -47,7 +47,7 @@ def _unpack(file: Path, folder: Path) -> None:
         network: Any = AutoModelForCausalLM.from_pretrained(
             file.parent, dtype=torch.bfloat16, trust_remote_code=False, **place
         )
-        network.hf_quantizer = None  # it is quantized no more
+        network.hf_quantizer = None  # it is no longer quantized
         del network.config.quantization_config
         network.save_pretrained(folder)
         AutoTokenizer.from_pretrained(file.parent, **place).save_pretrained(folder)

@@ -44,7 +44,7 @@ def download(name: str) -> Path:
                 name, allow_patterns=[*FILES, *TOKENIZER_EXTRAS, "model*.safetensors"]
             )
         )
-    except Exception as error:  # of several libraries, and of the network
+    except Exception as error:  # raised by several libraries and the network
         if cached := find_fetched(name):  # it may lack the optional files
             return cached
         said = (str(error).strip() or type(error).__name__).splitlines()[0]

@@ -68,7 +68,7 @@ def _adapters_for(config: PreTrainedConfig, rank: int) -> LoraSpec:
     with torch.device("meta"):
         network = bare(config)
         lora = LoraSpec(rank=rank, alpha=2.0 * rank, targets=linear_layers(network))
-        add_adapters(network, lora)  # so that what cannot have them is refused now
+        add_adapters(network, lora)  # reject an unsupported model early
     return lora
 
 

@@ -94,7 +94,7 @@ def run_tokens(
                     file = cast("BinaryIO", passing.file)
                     _write(file, cut(mapped), tokenizer, end, vocabulary)
                     passing.flush()
-                    return _mapped(Path(passing.name))  # what is mapped outlives its name
+                    return _mapped(Path(passing.name))  # the mapping survives deleting the file
     except OSError as error:
         raise DataError(f"cannot store the run's tokens: {error.strerror or error}") from error
 

@@ -36,7 +36,7 @@ def build(spec: ByteTransformerSpec, cut: Cut, seed: int) -> ByteTransformerStag
     ):  # torch's own initial values, drawn from the global generator, are not kept
         module = ByteTransformerStage(spec, cut).to(getattr(torch, spec.dtype))
     for name, parameter in module.named_parameters():
-        # Both ends of all links begin alike, and with what the first stage has for each token.
+        # All link ends are initialized identically, from the first stage's token embedding.
         same = {"tokens.weight": "embedding.weight", "directions": "directions"}.get(
             name.removeprefix("links.").partition(".")[2], name
         )
@@ -47,7 +47,7 @@ def build(spec: ByteTransformerSpec, cut: Cut, seed: int) -> ByteTransformerStag
 def _initial_deviation(name: str, spec: ByteTransformerSpec) -> float:
     """Scale residual branches down with depth (GPT-2) to preserve the stream's initial magnitude."""
     if name.startswith("embedding.") or name == "directions":
-        return 1.0  # of directions only the angles count: the larger the numbers, the slower these turn
+        return 1.0  # only the basis angles matter, and larger values rotate more slowly
     if name.startswith("head."):
         return 0.02  # nearly equal logits: the first loss is ln 256
     if name.endswith(".down.weight"):
@@ -160,7 +160,7 @@ class Link(nn.Module):
         places = torch.arange(_TOKEN_BITS, device=x.device)
         passed = (x - self.tokens(tokens)) @ self._orthonormal()
         size = passed.detach().abs().amax(dim=-1, keepdim=True).clamp(min=1)
-        signs = (tokens[..., None] >> places & 1).to(x.dtype) * 2 - 1  # they outlive rounding
+        signs = (tokens[..., None] >> places & 1).to(x.dtype) * 2 - 1  # signs survive rounding
         return torch.cat([passed, signs * size], dim=-1)
 
     def widen(self, sent: Tensor) -> tuple[Tensor, Tensor]:
@@ -196,7 +196,7 @@ class ByteTransformerStage(StageModule):
 
     def forward(self, x: Tensor, cache: ByteCache | None = None) -> Tensor:
         """Map tokens (B, T) or activations (B, T, C) to activations, or to logits (B, T, 256) if last."""
-        tokens = x.int()  # but for activations, which bring them along
+        tokens = x.int()  # unless x is activations, which carry the tokens
         if self.cut.is_first:
             x = self.embedding(tokens)  # (B, T, C)
         start = cache.length if cache else 0

@@ -1,4 +1,4 @@
-"""The size of the built-in classifiers, without building them. No torch here."""
+"""The size of the built-in classifiers, without building them. Torch-free."""
 
 from __future__ import annotations
 

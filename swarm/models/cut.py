@@ -71,7 +71,7 @@ def cut_for(model: LayeredModelSpec, *, stages: int, stage: int, layers: Sequenc
         return Cut(range(start, start + layers[stage]), stage == 0, stage == stages - 1)
     if not isinstance(model, HuggingFaceSpec):
         return cut_of(layers=model.layers, stages=stages, stage=stage)
-    # What a matrix costs goes by its numbers, so the output of a small model costs as much as several layers.
+    # Cost is proportional to parameters, so a small model's head costs as much as several layers.
     head = round(model.end_parameters / model.layer_parameters)
     return cut_of(layers=model.layers, stages=stages, stage=stage, head=head)
 

@@ -1,4 +1,4 @@
-"""Estimates of a transformer's memory, and how to fit its activations in a budget. No torch here.
+"""Estimates of a transformer's memory, and how to fit its activations in a budget. Torch-free.
 
 Forecasts and training use the same functions, so a forecast describes what a node will do.
 """
@@ -118,7 +118,7 @@ class Activations:
     @classmethod
     def of(cls, model: Transformer, cut: Cut) -> Activations:
         size = DTYPE_BYTES[model.dtype]
-        # Of a mixture of experts, a token passes through a few experts only.
+        # In a mixture of experts, a token passes through only a few experts.
         features = min(_layer_parameters(model) // model.width, 32 * model.width)
         return cls(
             layers=len(cut.layers),

@@ -28,6 +28,6 @@ def fill_uniform(parameter: Tensor, *, name: str, deviation: float, seed: int) -
     digest = hashlib.sha256(f"murmura initial weights:{seed}:{name}".encode()).digest()
     generator = torch.Generator().manual_seed(int.from_bytes(digest[:8], "little") >> 1)
     integers = torch.randint(-_STEPS, _STEPS + 1, parameter.shape, generator=generator)
-    # Rounded to float32 in every case, so that runs in both precisions start from the same numbers.
+    # Always rounded to float32, so that runs in both precisions start from the same values.
     scale = math.sqrt(3.0) * deviation / _STEPS
     parameter.copy_((integers.to(torch.float64) * scale).to(torch.float32))

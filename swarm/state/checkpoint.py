@@ -194,7 +194,7 @@ def _decoded(path: Path) -> CheckpointManifest:
 
 
 def verify(checkpoint: Checkpoint) -> None:
-    """Read the whole file and compare it with its manifest; about 1 s per GB. Raises CheckpointRefusedError."""
+    """Check the whole file against its manifest, at about 1 s per GB. Raises CheckpointRefusedError."""
     manifest, path = checkpoint.manifest, checkpoint.file
     digest = hashlib.sha256()
     try:
@@ -240,7 +240,7 @@ def expired(
         of_part = [c for c in newest_first if c.manifest.part == part]
         newest = of_part[:kept]
         stay.update(newest[:1] if part in needed else ())
-        # Version 0, of a part that nothing has reached yet, is a multiple of everything and says nothing of an interval.
+        # Version 0 (an untrained part) is a multiple of everything, so it implies no interval.
         interval = max((v & -v for c in newest if (v := c.manifest.version)), default=1)
         recent = newest + [
             next((c for c in of_part if c.manifest.version % (interval << k) == 0), newest[0])

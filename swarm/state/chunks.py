@@ -172,7 +172,7 @@ class ChunkFetch:
                 elif trio.current_time() >= stalled_at_s:
                     break
                 self._progress(plan.bytes_done, manifest.byte_count)
-            nursery.cancel_scope.cancel()  # a second copy of a chunk may still be on its way
+            nursery.cancel_scope.cancel()  # a duplicate chunk may still be in flight
         if plan.stuck:
             blamed = ", ".join(peer.short for peer in plan.blamed) or "nobody"
             raise FetchError(f"every donor failed; invalid data from: {blamed}")
@@ -201,7 +201,7 @@ class ChunkFetch:
             plan.on_failure(request.donor, request.chunk)
             return
         if reply.root != manifest.root:
-            # It holds another state than the donor of the manifest. Which of the two is false cannot be told here.
+            # Its state differs from the manifest donor's. We cannot tell here which one is wrong.
             plan.on_failure(request.donor, request.chunk)
             return
         place = target.chunk(request.chunk)

@@ -208,7 +208,7 @@ class InitialState:
         here = [c for name, c in chosen.items() if part in (None, name)]
         return not specs.keys() <= {t.name for c in here for t in c.manifest.tensors}
 
-    # --- from others ---
+    # --- from peers ---
 
     async def _ask_members(self) -> dict[PeerID, StartReply]:
         """Query all members in parallel, and look for the right file list among their files and ours."""
@@ -224,7 +224,7 @@ class InitialState:
                 if len(reply.files) <= max(_CLAIMED_MAX, 2 * self._parts)
             ]
             own = files_of(await self._scanned())
-            # In a thread: a few liars, with a thousand files each, make seconds of it.
+            # In a thread: a few Byzantine peers with a thousand files each make this take seconds.
             self._files = await trio.to_thread.run_sync(find_list, self._start, own, claims)
         return {peer: replies[peer] for peer in members if peer in replies}
 
@@ -264,7 +264,7 @@ class InitialState:
         if sum(s.byte_count for s in expected.values()) > _SHARE_MAX * fair + _SPARE_BYTES:
             self._blame(peer, "names a checkpoint that is far larger than the model")
             return None
-        # Of any version: an expert counts steps of its own. The hash says whether it is the one.
+        # Accept any version, since experts count their own steps. The hash identifies the file.
         fetch = Fetch(
             self._caller,
             self._codec,
@@ -304,7 +304,7 @@ class InitialState:
         self._false.add(peer)
         self._caller.guard.fault(peer, RemoteProtocolError(reason, peer))
 
-    # --- for others ---
+    # --- serving peers ---
 
     def is_asked(self, message: Any) -> bool:
         """Tell whether a call of the `state` service is for a file of the checkpoint."""

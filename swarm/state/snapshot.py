@@ -62,7 +62,7 @@ class Snapshot:
             return bytes(self.chunk(index))
         span = self.manifest.chunk_range(index)
         chunk = self.spooled[span.start : span.stop]
-        copied = chunk.clone()  # unlike bytes(), does not hold the interpreter during page faults
+        copied = chunk.clone()  # unlike bytes(), releases the GIL during page faults
         spool.release(chunk)
         return bytes(bytes_of(copied))
 
@@ -103,7 +103,7 @@ class Packed:
         for named in self.tensors:
             end = start + named.spec.byte_count
             data = whole[start:end]
-            if start % DTYPE_BYTES[named.dtype]:  # not every processor reads unaligned values
+            if start % DTYPE_BYTES[named.dtype]:  # not every CPU reads unaligned values
                 data = memoryview(bytearray(data))
                 spool.release(self.data[start:end])
             tensors[named.name] = tensor = from_wire(WireTensor(named.spec, data))

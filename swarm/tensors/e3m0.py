@@ -55,10 +55,10 @@ def encode(vector: Tensor) -> Tensor:
     magnitude = bits & 0x7FFFFFFF
     largest = magnitude.amax(
         dim=1, keepdim=True
-    )  # (blocks, 1); the order of bits is that of numbers
+    )  # (blocks, 1); the bit patterns sort like the values
     if blocks and int(largest.max()) > _SCALE_MAX << _MANTISSA_BITS:
         raise NonFiniteError(f"a value to be packed is not finite, or over {VALUE_MAX:.3g}")
-    # Half a mantissa added carries into the exponent from 1.5 times a power of two on: the nearest power.
+    # Adding half a mantissa carries into the exponent from 1.5 x 2^k up, rounding to nearest.
     exponent = (magnitude + _HALF) >> _MANTISSA_BITS  # (blocks, BLOCK), biased
     top = (largest + _HALF) >> _MANTISSA_BITS  # (blocks, 1)
     smallest = ((top - _CODES).clamp_(min=0)) << _MANTISSA_BITS  # half of the smallest power
@@ -96,6 +96,6 @@ def decode_untrusted(packed: Tensor, elements: int) -> Tensor:
     bits = exponent << _MANTISSA_BITS
     bits.masked_fill_(
         (power == 0) | (exponent < 1), 0
-    )  # zero, and what float32 has no normal number for
+    )  # zero, and values below float32's normal range
     bits |= (codes >> 3) << 31
     return bits.view(torch.float32).view(-1)[:elements]

@@ -26,7 +26,7 @@ def spec_of(tensor: Tensor) -> TensorSpec:
 
 
 def bytes_of(tensor: Tensor) -> memoryview:
-    """Return the tensor's own memory, format "B", C order; copies only what is not contiguous or not on the CPU.
+    """Return the tensor's memory (format "B", C order), copied only if non-contiguous or off the CPU.
 
     The wire is little-endian, and so is every machine torch runs on.
     """

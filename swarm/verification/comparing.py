@@ -68,7 +68,7 @@ class Comparing:
         chunks = [*(count + chunk for chunk in kept.chunks_of(inquiry.member)), *range(count)]
         if check.chunk is not None:
             accused = [check.chunk] if check.chunk in chunks else []
-            # What is accused must be here first: else anybody could have us compute for nothing.
+            # Get the accused data first, or any peer could make us recompute for nothing.
             if accused and not await self._has_inputs(inquiry, check.chunk):
                 return "unknown", 0
             chunks = list(dict.fromkeys(accused + chunks)) if check.whole else accused

@@ -270,7 +270,7 @@ class Verifier:
             log.info("no commitment: peer=%s reason=%s", peer, error)
             kept.refuse(peer)
         except CALL_FAILURES as error:
-            # It is in another exchange by now, or not yet in this one: who holds it up is named by others.
+            # It is in a later exchange or not yet in this one. Others report the peer that delays it.
             log.info("no commitment yet: peer=%s reason=%s", peer, error)
 
     def _take_commitment(
@@ -298,7 +298,7 @@ class Verifier:
             raise RemoteProtocolError("sent an invalid commitment")
         kept.commit(peer, committed, table)
 
-    # --- within it, and at its end ---
+    # --- during and after an exchange ---
 
     def take(
         self,
@@ -331,7 +331,7 @@ class Verifier:
         if kept is None:
             return True
         if kept.members != tuple(member.peer for member in exchange.members):
-            return False  # other members would have cut the vector differently
+            return False  # other members would have split the vector differently
         index = kept.members.index(peer)
         known = next((summed.word for summed in kept.sums if summed.member == index), None)
         if known is None:
@@ -358,7 +358,7 @@ class Verifier:
             )
         )  # fmt: skip
 
-    # --- what others ask ---
+    # --- request handlers ---
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Handle one call or cast to the `verification` service."""

@@ -1,1 +1,1 @@
-"""Chat formats: what a chat template writes around messages, as data. No torch here."""
+"""Chat formats: what a chat template writes around messages, as data. Torch-free."""

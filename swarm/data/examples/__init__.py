@@ -1,1 +1,1 @@
-"""Read datasets as they are published, as a stream of examples. No torch here."""
+"""Read datasets as they are published, as a stream of examples. Torch-free."""

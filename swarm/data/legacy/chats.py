@@ -76,7 +76,7 @@ def conversation_in(row: Any) -> list[tuple[Role, str]]:
         next((_text(cells[name]) for name in names if _text(cells.get(name))), "")
         for names in (QUESTIONS, ANSWERS)
     )
-    # Instructions often come with what they are about.
+    # Instructions often come with a separate input.
     more = _text(cells.get("input") or cells.get("context"))
     asked = "\n\n".join(filter(None, (question, more)))
     system = _text(cells.get("system"))
@@ -87,7 +87,7 @@ def _spoken(items: Iterable[Any]) -> Iterator[tuple[Role, str]]:
     for item in items:
         if isinstance(item, dict):
             who = str(item.get("role", item.get("from", ""))).strip().casefold()
-            if who in _ROLES:  # what tools say is left out
+            if who in _ROLES:  # skip tool messages
                 yield _ROLES[who], _text(item.get("content", item.get("value")))
 
 

@@ -142,7 +142,7 @@ def _text_of(
             raise UnreadableError("has no text")
         form = format_of(path.name, head, lists=isinstance(wanted, TurnsSpec))
         if form in READERS and isinstance(wanted, str):
-            # Closed when there is enough, which ends a reader that would go on.
+            # Closing it at the size limit stops a reader that has more.
             with closing(parser.pieces(path, form, encoding=encoding, column=wanted)) as pieces:
                 text = _cut(pieces, most)
         else:
@@ -163,7 +163,7 @@ def _decoded(
     problem: UnicodeDecodeError | None = None
     for encoding in encodings:
         with opened(path) as file:
-            # No translation of line ends here: a table needs to know those within a cell.
+            # No newline translation: tables must preserve line endings within cells.
             stream = io.TextIOWrapper(file, encoding, newline="")
             try:
                 if isinstance(wanted, TurnsSpec):
@@ -190,7 +190,7 @@ def _cut(pieces: Iterable[str], most: int) -> bytes:
         if len(text) >= most:
             break
     else:
-        # Editors add a line end at the end of a file, or take it away.
+        # Editors may add or remove a final newline.
         text = text.rstrip()
         if not text.endswith(_END):
             text += _END

@@ -127,7 +127,7 @@ def _as_it_is(path: Path, spec: DocumentsSpec, into: BinaryIO | None) -> Text | 
             file.seek(0)
             while into is not None and (piece := file.read(_READ_BYTES)):
                 into.write(piece)
-    except OSError:  # told by whoever reads it as a document
+    except OSError:  # reported when it is read as a document
         return None
     return Text(b"".join(pieces), spec.sha256, 1)
 
@@ -137,7 +137,7 @@ def _differing(found: Documents) -> str:
     said = "; `murmura config data PATH --files` on both machines shows which file differs"
     if not found.left_out:
         return said
-    # What is not installed here is likelier the reason than a file that nobody can read.
+    # A missing package is a likelier cause than an unreadable file.
     first = min(found.left_out, key=lambda item: not item.cause.startswith("needs "))
     others = f" (and {len(found.left_out) - 1} more)" if len(found.left_out) > 1 else ""
     return f"{said}; left out here: {first.name} {first.cause}{others}"
