@@ -193,8 +193,8 @@ class ModeInfo:
     forecast: Callable[[RunSpec], tuple[Forecast, ...]] = lambda run: ()
     """Estimates the memory of each part a node may hold; () if that requires building the model."""
     load: Callable[[RunSpec, int], StepLoad] | None = None
-    """Step cost on N nodes, by which `murmura plan` compares modes. If set, `measure` must report
-    the throughput of a sample's full pass.
+    """Step cost on N nodes, by which `murmura plan` compares modes. If set, the rates from
+    `measure` must together cover a sample's full pass through the model.
     """
     shares_work: Callable[[RunSpec], bool] = lambda run: False
     """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""

@@ -82,7 +82,8 @@ class Service:
         limits: Frame limits in both directions, unless `limits_for` overrides them.
         limits_for: Returns the limits on a peer's incoming frame. Called for each frame.
         for_anybody: `accept` does not authenticate, so streams stay in the non-member pool.
-        ended: Called when a peer closes a stream or disconnects, unless relayed (it may be upgrading).
+        ended: Called when a peer closes a stream or disconnects. Not called for relayed streams,
+            which end when a direct connection replaces them.
         idle_s_max: Idle timeout of a stream. Callers close theirs earlier.
         """
         self._host = host
