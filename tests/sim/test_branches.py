@@ -135,7 +135,7 @@ def run_command(
     return command.main(["--seeds", str(seeds), "--json"])
 
 
-SOME = "pulse.Pulse.down: if peer in self._heard_s and peer not in self._relayed: no"
+SOME = "failure_detector.FailureDetector.down: if peer in self._heard_s and peer not in self._relayed: no"
 
 
 @pytest.mark.slow

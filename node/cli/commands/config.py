@@ -133,13 +133,15 @@ def data(
 
     is_library = pattern.startswith("{stdlib}")
     if pattern and not is_library:
-        # A service has another working folder than the person who asks.
+        # A service runs in a different working directory than the user.
         pattern = str(Path(pattern).expanduser().absolute())
     if kind is None and not (encoding or column or every_file):
         kind = "text" if is_library or is_plain(pattern, bytes_max=bytes_max) else None
     if kind == "examples":
         if every_file or bytes_max is not None:
-            raise click.UsageError("--files and --bytes-max do not apply to --kind examples")
+            raise click.UsageError(
+                "the kind examples has no limit on its size, and no list of files"
+            )
         comments, table = examples_section(pattern, encoding=encoding, column=column)
     elif kind == "text":
         comments, table = text_section(pattern, bytes_max=bytes_max)

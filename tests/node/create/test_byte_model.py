@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from murmura.node.cli.commands.new import kept_run_file
 from murmura.node.create.byte_model import (
+    BATCH,
     FLOPS_PER_CORE,
     HOURS,
     SIZES,
@@ -66,7 +67,8 @@ def test_one_machine_trains_it_in_some_hours() -> None:
     for text_bytes in (10_000, 10**6, 10**8):
         for cores in (1, 4, 32):
             size = size_for(text_bytes, cores)
-            flops = 6 * size.parameters * _tokens_for(size, text_bytes, cores, AUTOMATIC)
+            steps = _tokens_for(size, text_bytes, cores, AUTOMATIC) // (BATCH * 128)
+            flops = 6 * size.parameters * steps * BATCH * 128
             assert flops <= 3600 * HOURS * cores * FLOPS_PER_CORE
 
 

@@ -11,7 +11,7 @@ from typing import Final
 from tests.sim.engine.subject import Measured
 
 _AVERAGING: Final = Path(__file__).parents[3] / "protocols" / "averaging"
-_SHELL_ONLY: Final = ("__init__", "accounts", "calls", "events", "messages", "settings")
+_SHELL_ONLY: Final = ("__init__", "round_stats", "calls", "events", "messages", "settings")
 
 _MANY: Final = "needs more peers, keys or rounds than a run has"
 _SHELL: Final = (
@@ -23,13 +23,13 @@ _EXCUSED: Final = {
     "averaging.Averaging._state: if len(stated) >= _STATED_MAX: yes": _MANY,
     "contacts.Contacts.heard: if len(self._heard) >= _HEARD_MAX: yes": _MANY,
     "contacts.Contacts.expected: if self._own not in places or len(places) == 1: no": _MANY,
-    "meeting.Meetings.learn_spread: if len(self._spread_s) >= MEETINGS_MAX: yes": _MANY,
-    "meeting.Meetings.join: if len(self._meetings) >= MEETINGS_MAX and (not self._make_room(peer)): yes": _MANY,
-    "meeting.Meetings._make_room: if counts[peer] + 1 >= count: yes": _MANY,
-    "meeting.Meetings._make_room: if counts[peer] + 1 >= count: no": _MANY,
-    "meeting.Meetings.join: if len(meeting.joined) >= JOINED_MAX: yes": _MANY,
-    "meeting.Meetings._close: if len(self._closed) > _CLOSED_MAX: yes": _MANY,
-    "quarrels.Quarrels.learn: while len(self._known) > KNOWN_MAX: yes": _MANY,
+    "rendezvous.Rendezvous.learn_spread: if len(self._spread_s) >= GATHERINGS_MAX: yes": _MANY,
+    "rendezvous.Rendezvous.join: if len(self._rendezvous) >= GATHERINGS_MAX and (not self._make_room(peer)): yes": _MANY,
+    "rendezvous.Rendezvous._make_room: if counts[peer] + 1 >= count: yes": _MANY,
+    "rendezvous.Rendezvous._make_room: if counts[peer] + 1 >= count: no": _MANY,
+    "rendezvous.Rendezvous.join: if len(meeting.joined) >= JOINED_MAX: yes": _MANY,
+    "rendezvous.Rendezvous._close: if len(self._closed) > _CLOSED_MAX: yes": _MANY,
+    "pair_failures.PairFailures.learn: while len(self._known) > KNOWN_MAX: yes": _MANY,
     "round.Round.mean_ready: if exchange in self._groups: no": _SHELL,
     "round.Round.mean_ready: if result != self._held: no": "what is held is neither made nor fetched again",
     "round.Round.failed: if index == self._own: yes": "a simulated sum takes no longer than an exchange may",

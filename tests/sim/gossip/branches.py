@@ -25,7 +25,7 @@ _EXCUSED: Final = {
     "gossip.Gossip._started: if self._trained < self._trained_min: yes":
         "simulated peers have data; tests/node/test_late_member.py has one without",
     "gossip.Gossip._leave: if self._left: yes": "a guard: whoever has left takes no event that comes here",
-    "newcomer.Newcomer.fetched: if self.done or self._fetching != event.peer: yes":
+    "joining.Joiner.fetched: if self.done or self._fetching != event.peer: yes":
         "it waits for one fetch at a time, and a call that has failed brings nothing any more",
     "topology.Topology.neighbours: if len(peers) > PEERS_MAX: yes": _MANY,
     "topology.Topology._order: if len(known) > 2 * PEERS_MAX: yes": _MANY,

@@ -14,7 +14,7 @@ _CORES: Final = Path(__file__).parents[3] / "protocols" / "pipeline"
 _MALFORMED: Final = "nobody sends what is malformed here"
 _ONE_RECORD: Final = "members propose what they can begin with, and nobody lies"
 _EXCUSED: Final = {
-    "companions.Circle.learned: if len(self.others) < 2 * COMPANIONS_MAX: no": "needs thousands of peers",
+    "former_members.Circle.learned: if len(self.others) < 2 * FORMER_MEMBERS_MAX: no": "needs thousands of peers",
     "restart.Restart._back: if self._is_impossible(back.newest): yes": _MALFORMED,
     "restart.Restart._decided: if self._is_impossible(record): yes": _MALFORMED,
     "restart.Restart._asked: if ballot.peer != peer or ballot.round > ROUND_MAX: yes": _MALFORMED,
@@ -31,8 +31,8 @@ _EXCUSED: Final = {
 
 MEASURED: Final = Measured(
     {
-        "murmura.protocols.pipeline.former_members": _CORES / "companions.py",
-        "murmura.protocols.pipeline.resume_quorum": _CORES / "muster.py",
+        "murmura.protocols.pipeline.former_members": _CORES / "former_members.py",
+        "murmura.protocols.pipeline.resume_quorum": _CORES / "resume_quorum.py",
         "murmura.protocols.pipeline.restart": _CORES / "restart.py",
         "murmura.protocols.pipeline.merge": _CORES / "merge.py",
     },

@@ -217,7 +217,7 @@ def test_joining_peers_replay_the_whole_run_and_download_no_parameters():
     ],
 )
 def test_settings_that_cannot_work_are_refused(keys):
-    with pytest.raises(SchemaError, match=f"collective.{next(iter(keys))}.*one_byte"):
+    with pytest.raises(SchemaError, match=f"{next(iter(keys))}: .*one_byte"):
         with_table(**keys)
 
 

@@ -73,7 +73,7 @@ def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method)
 )
 def test_rounds_are_kept_only_if_they_are_small(monkeypatch, method, codec, room, expected):
     replica = Replica(born().learner, CollectiveSpec(method=method, codec=codec))
-    monkeypatch.setattr(replay, "_ROOM_BYTES", room * len(replica.outer.parameters))
+    monkeypatch.setattr(replay, "_SPARE_BYTES", room * len(replica.outer.parameters))
     assert replay.can_replay(replica) == expected
 
 

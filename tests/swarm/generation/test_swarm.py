@@ -17,6 +17,7 @@ from murmura.protocols.replies import Hello
 from murmura.protocols.run import DeadlineSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.calls import Caller, CallError
+from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.generation.client import ANSWERS_MAX
 from murmura.swarm.generation.samples import Samples
 from murmura.swarm.models.registry import build_stage
@@ -195,7 +196,8 @@ async def test_samples_during_training_and_at_the_end(monkeypatch):
     monkeypatch.setattr("murmura.swarm.learner.sample.LENGTH_BYTES", 24)
     async with generating() as (swarm, client):
         samples = Samples()
-        swarm.nursery.start_soon(samples.run, swarm.run, tiny_text(), client)
+        text = TokenStream(tiny_text(), swarm.run.data)
+        swarm.nursery.start_soon(samples.run, swarm.run, text, client)
         samples.request(last=False)
         await swarm.until(lambda: samples.latest)
         assert samples.latest["step"] == 0

@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.swarm.huggingface.folders import LETTER, transformers
 
-TEMPLATES = Path(__file__).parents[1] / "chat" / "templates"
+TEMPLATES = Path(__file__).parents[1] / "data" / "chat" / "templates"
 _CORPUS = [LETTER, "What is the answer?\n\nThe answer is 42.\n\n", "system user assistant model"]
 _MERGES = 80
 _COMMON = {"hidden_size": 32, "num_hidden_layers": 3, "num_attention_heads": 4,

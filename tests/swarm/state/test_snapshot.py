@@ -115,7 +115,7 @@ def test_any_bytes_decode_or_blame_the_sender(raw: bytes) -> None:
 def test_a_manifest_that_contradicts_itself_blames_the_sender(key: str, value: object) -> None:
     data = encode(snapshot_of({"a": torch.zeros(2)}).manifest) | {key: value}
     raw = bytes(msgpack.packb(data))
-    with pytest.raises(RemoteProtocolError, match="not a manifest"):
+    with pytest.raises(RemoteProtocolError, match="malformed Manifest"):
         manifest_untrusted(raw, hashlib.sha256(raw).digest())
 
 

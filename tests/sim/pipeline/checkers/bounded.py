@@ -64,7 +64,7 @@ class Bounded(Checker):
                 continue
             ledger, trainer = peer.ledger, peer.trainer
             self._check(peer.name, "history", len(ledger._history), HISTORY_RECORDS)
-            self._check(peer.name, "pulse", len(ledger._detector), peers)
+            self._check(peer.name, "failure detector", len(ledger._detector), peers)
             self._check(peer.name, "attempts", len(ledger.tally._floors), settings.microbatches)
             self._check(peer.name, "counting", len(ledger.tally._counting), settings.microbatches)
             self._check(peer.name, "contacts", len(ledger._sources.contacts), 256)
