@@ -152,7 +152,7 @@ class _Commands:
         if not path.is_absolute():
             raise ControlError("bad-params", "export needs an absolute path")
         options = {name: value for name, value in params.items() if name != "path"}
-        # Looked at first: gathering a large model to find out afterwards would cost minutes.
+        # Check first, since gathering a large model takes minutes.
         if not await trio.Path(path.parent).is_dir():
             raise ControlError(
                 "bad-params",

@@ -207,7 +207,7 @@ async def serve(
         if opened is None:
             await infrastructure.start(watch_signals, lifecycle, config.drain_s, overtime.wait)
         infrastructure.start_soon(_cancel_when_leaving, lifecycle, infrastructure.cancel_scope)
-        rng = random.Random()  # jitter only: nothing that peers must agree on is drawn from it
+        rng = random.Random()  # jitter only, never for values that peers must agree on
         async with (
             listen(paths.socket) as listener,
             connect(config, paths, startup.identity, rng) as network,
@@ -245,7 +245,7 @@ async def serve(
 
 
 async def _serve_http(node: Node, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
-    # Loaded where it is wanted: 13 MB.
+    # Imported lazily: it costs 13 MB.
     from murmura.node.assembly.http_server import open_server
 
     async with open_server(node) as server:
@@ -331,8 +331,8 @@ def _say_ready(node: Node, supervisor: Supervisor, *, aloud: bool) -> None:
     if aloud and begins and not node.membership.run_key:
         invite = node.membership.invite(node.host.addresses())
         command = join_command(node.membership, node.config, node.data_place)
-        # The one line of this command that is a result, so it goes to stdout. A private run's invite is a secret and
-        # stdout may be a log: `murmura invite` prints that one.
+        # The invite is this command's only result, so it goes to stdout. A private run's invite is secret
+        # and stdout may be a log, so only `murmura invite` prints that one.
         with suppress(OSError):  # the terminal may be closed: a pause starts this program again
             sys.stdout.write(f"{command.text(invite.to_text())}\n")
             sys.stdout.flush()

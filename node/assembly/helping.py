@@ -52,7 +52,7 @@ class Helper:
         self.name = node.run.mode
         self._step: int | None = None
         membership = node.membership
-        # Who was stopped before anybody had begun the run is not the first in it any more, but knows that it founded it.
+        # A founder that was stopped before the run started is no longer `first`, but remembers founding it.
         founded = node.config.run and not membership.named and not self._begun.exists()
         self.beginning = Beginning(begun=not (membership.first or founded))
 
@@ -115,7 +115,7 @@ async def answer_begin(node: Node, incoming: Incoming) -> Answer:
 async def is_to_begin(node: Node) -> bool:
     """Ask the connected peers whether this node should initialize the run."""
     until_s = trio.current_time() + JOINED_S
-    while not (peers := await node.host.peers()) and trio.current_time() < until_s:  # noqa: ASYNC110 - p2pd does not tell
+    while not (peers := await node.host.peers()) and trio.current_time() < until_s:  # noqa: ASYNC110 - polls
         await trio.sleep(0.1)
     answers: list[bool] = []
     async with trio.open_nursery() as nursery:
@@ -125,7 +125,7 @@ async def is_to_begin(node: Node) -> bool:
 
 
 async def _ask(node: Node, peer: PeerID, answers: list[bool]) -> None:
-    with suppress(*CALL_FAILURES):  # members of earlier versions do not know the question
+    with suppress(*CALL_FAILURES):  # earlier releases lack this request
         answer = await node.caller.call(
             peer, BEGIN_SERVICE, encode(BeginRequest()), deadline_s=ASK_S
         )

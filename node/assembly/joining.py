@@ -197,7 +197,7 @@ class Joining:
             except PeerUnreachableError as error:
                 self._note(address, error.reason)
             except ValueError as error:
-                # An invite, or a member's record, with what only looks like an address.
+                # An invite or a member record contained an invalid address.
                 self._note(address, f"not an address: {error}")
             except CALL_FAILURES as error:
                 self._note(address, str(error))
@@ -224,7 +224,7 @@ class Joining:
         node = self._node
         status = await compare_clocks(node, peer)
         self._in_run[peer] = bool(status.in_run)
-        # Asking for the run also proves that the peer is in it, and to it that we may be.
+        # Requesting the run also proves the peer's membership to us, and ours to it.
         reply = await self._ask_for_run(peer)
         if node.membership.spec is None:
             try:
@@ -255,13 +255,13 @@ class Joining:
             lifecycle.peers_counted(count)
             is_new = bool(connected - met)
             if is_new and self._members_known < MEMBERS_TO_REMEMBER:
-                node.duplicate.look_now.set()  # the directory says where to find again who has come
+                node.duplicate.look_now.set()  # look up the new peer's addresses in the DHT
             met = connected
             state = lifecycle.snapshot.state
             if (count and state is LifecycleState.ISOLATED) or (
                 is_new and state is LifecycleState.JOINING
             ):
-                lifecycle.redial.set()  # somebody has found us
+                lifecycle.redial.set()  # a peer has connected to us
             await trio.sleep(COUNT_EVERY_S if count else COUNT_ALONE_S)
 
     async def _redial_when_asked(self) -> None:
@@ -286,14 +286,14 @@ class Joining:
         pause_s = REFRESH_FIRST_S
         while True:
             addresses = tuple(node.host.addresses())[:ADDRESSES_MAX]
-            # Where we are, and, to within what anybody looks at, since when.
+            # Our addresses and, to the precision that matters, our start time.
             present = (addresses, round(node.start.at_s / SET_S))
             if addresses and present != announced:
                 await self._announce(addresses)
                 announced = present
             records = await node.directory.look_up(self._key)
             if self._has_duplicate(records):
-                await self._announce(addresses)  # so that the other one sees us, too
+                await self._announce(addresses)  # so that the duplicate sees us too
             self._members_known = len(records)
             node.membership.note_members(
                 way_to(addresses)
@@ -304,7 +304,7 @@ class Joining:
             with trio.move_on_after(pause_s * node.rng.uniform(0.8, 1.2)) as pause:
                 await node.duplicate.look_now.wait()
             node.duplicate.look_now = trio.Event()
-            # Asked to look, it looks again soon: what happened may have happened to the directory, too.
+            # After a requested check, check again soon: the cause may also have affected the DHT.
             pause_s = (
                 min(2 * pause_s, REFRESH_EVERY_S) if pause.cancelled_caught else REFRESH_FIRST_S
             )

@@ -132,7 +132,7 @@ class _Run:
 
     async def answer(self, incoming: Incoming) -> Answer:
         if self._node.introductions.is_new_to(incoming.peer, trio.current_time()):
-            self._node.duplicate.look()  # at the members, to whom we introduce ourselves then
+            self._node.duplicate.look()  # refreshes members and reintroduces us
         spec = self._node.membership.original
         if spec is None:
             raise Refusal("busy", "this node is still joining and has no run file yet", 2.0)

@@ -99,7 +99,7 @@ class Punching:
 
         deadline_s = ASK_S + (QUIET_S if again else 0.0)
         async with trio.open_nursery() as nursery:
-            # Of those who hold back their calls for it, only one may be asked: another request would find no lull.
+            # If the peer pauses its calls for this, ask only one: a second request would miss the pause.
             for _ in range(1 if again else INTRODUCERS):
                 nursery.start_soon(ask)
         return found

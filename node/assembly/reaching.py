@@ -88,7 +88,7 @@ class Reaching:
         return {}
 
     async def _ask(self, peer: PeerID, request: ReachRequest, answers: list[ReachReply]) -> None:
-        with suppress(*CALL_FAILURES):  # members of earlier versions do not know the question
+        with suppress(*CALL_FAILURES):  # earlier releases lack this request
             answer = await self._node.caller.call(
                 peer, REACH_SERVICE, encode(request), deadline_s=ASK_S
             )

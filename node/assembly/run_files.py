@@ -78,7 +78,7 @@ class RunFiles:
         self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
         self._sparse: SparseModel | None = None
 
-    # --- from others ---
+    # --- fetching ---
 
     async def fetch(self, codec: ComputeThread) -> None:
         """Fetch all files that this node needs, waiting for members that have them."""
@@ -146,7 +146,7 @@ class RunFiles:
             try:
                 files = list_untrusted(await trio.Path(place).read_bytes(), model.sha256)
                 break
-            except RemoteProtocolError:  # torn, or of another hand
+            except RemoteProtocolError:  # truncated or foreign
                 await trio.Path(place).unlink()
         if strange := [file.name for file in files if not is_model_file(file.name, model.files)]:
             await self._refuse(f"the run's model has a file {min(strange)}, which no model needs")
@@ -179,7 +179,7 @@ class RunFiles:
         self._left_bytes -= (await trio.Path(path).stat()).st_size
 
     def _progress(self, what: str, done: int, total: int) -> None:
-        self.problem = ""  # somebody gives it by now
+        self.problem = ""  # a member serves it now
         self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
     async def _donors(self) -> list[PeerID]:
@@ -217,7 +217,7 @@ class RunFiles:
             log.warning("not training yet: %s", problem)
         self.problem = problem
 
-    # --- for others ---
+    # --- serving ---
 
     async def give(self) -> None:
         """Serve the model, and the text if the run is private or the text is shared or downloaded."""
@@ -236,7 +236,7 @@ class RunFiles:
                 if not own.exists() or not await node.given.offer(own, data.sha256):
                     await trio.to_thread.run_sync(self._write_text, own, data)
                     await node.given.offer(own, data.sha256)
-        except (DataError, OSError) as error:  # who trains meets the same, and says so
+        except (DataError, OSError) as error:  # training reports the same error
             log.info("not served to members: %s", error)
 
     async def _give_model(self, model: HuggingFaceSpec) -> None:

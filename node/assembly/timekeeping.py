@@ -75,7 +75,7 @@ class Timekeeping:
         log.warning("this machine's clock was set: by_s=%+.1f", set_by_s)
         node.skew.forget()
         node.network.clock_set()
-        node.duplicate.look()  # our record in the directory says by the old clock when we started
+        node.duplicate.look()  # our DHT record has a start time from the old clock
         self._compare_now.set()
 
     async def _compare_regularly(self) -> None:

@@ -197,7 +197,7 @@ class TrainingService:
         from murmura.swarm.resources import open_resources
 
         node, mode = self._node, self._mode
-        # One who joins learns only now what the run has to offer; it must not do another thing than was asked for.
+        # A joining peer only now learns what the run offers, and must not deviate from its options.
         node_options = options_of(node.config)
         check_node_options(node.run, node_options)
         check_fits(node.run, node.config)
@@ -276,7 +276,7 @@ class TrainingService:
             self._resources.interrupt(_STEP_SHARE * deadline_s)
         try:
             await self._mode.drain(deadline_s - min(_LAST_CHECKPOINT_S, deadline_s / 4))
-        finally:  # a hand-over that fails costs nothing that could be written
+        finally:  # a failed handover must not prevent the checkpoint
             if self._resources is not None:
                 self._record_divergence(self.progress())
                 self._resources.interrupt()
@@ -397,7 +397,7 @@ class TrainingService:
         except DataError as error:
             raise NodeError(str(error)) from error
         except OSError as error:
-            # strerror: the error's own text names a temporary file that nobody has heard of.
+            # Use strerror, since the full message names an internal temporary file.
             raise NodeError(
                 f"cannot write {path}: {error.strerror}", "name a path that this node may write"
             ) from error

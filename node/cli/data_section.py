@@ -50,7 +50,7 @@ def is_plain(pattern: str, *, bytes_max: int | None) -> bool:
     try:
         found = read_documents(pattern, bytes_max=limit)
         return not found.left_out and found.data == read_text(pattern, bytes_max=limit).data
-    except DataError:  # told by whoever reads it for good
+    except DataError:  # reported when the data is actually read
         return False
 
 

@@ -69,7 +69,7 @@ def listen(path: Path) -> trio.SocketListener:
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         path.unlink(missing_ok=True)
-        # The mode applies from the first moment: there is no instant in which others could connect.
+        # Set the mode at creation, so that there is no window in which others could connect.
         previous = os.umask(0o177)
         try:
             sock.bind(str(path))
@@ -124,7 +124,7 @@ class ControlServer:
             nursery.start_soon(self.serve, listener)
             while True:
                 await trio.sleep(LOOK_EVERY_S)
-                if path.exists():  # noqa: ASYNC240 - a look into a folder in memory
+                if path.exists():  # noqa: ASYNC240 - the directory is in memory
                     continue
                 try:
                     make_private_dir(path.parent, "--runtime-dir")
@@ -171,7 +171,7 @@ class ControlServer:
         except RemoteProtocolError as error:
             failure = ControlFailure(code="bad-request", reason=error.reason)
             await _send(stream, pack_failure(failure))
-            return False  # what follows on this connection cannot be told apart from the rest of the bad request
+            return False  # the stream cannot be resynchronized after a bad request
         self._unanswered += 1
         try:
             await _send(stream, await self._answer(request))

@@ -107,7 +107,7 @@ class Watch(Generic[ClusterT]):
     def leave(self) -> list[str]:
         """Drain all running nodes, and return a message for each failure."""
         codes = self.drain()
-        self.look()  # the last picture shows them as they are now
+        self.look()  # so that the last frame is current
         failures = [
             f"node {name} ended with exit code {code} when asked to leave; its log ends:\n  {self.tail(name)}"
             for name, code in codes.items()
@@ -128,7 +128,7 @@ class Watch(Generic[ClusterT]):
     def tail(self, name: str) -> str:
         return self._watched[name].node.tail()
 
-    # --- looking ---
+    # --- polling ---
 
     def look(self) -> ClusterT:
         """Poll and display all running nodes. Raises NodeError if one has exited unexpectedly."""
@@ -201,7 +201,7 @@ class Watch(Generic[ClusterT]):
             self.tail(concerned.name),
         )
 
-    # --- leaving ---
+    # --- shutdown ---
 
     def close(self) -> None:
         """Kill all remaining nodes before waiting for any."""

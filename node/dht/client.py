@@ -189,7 +189,7 @@ class DhtDirectory:
                 self._health.looked_up(trio.current_time() - began_s)
         except DhtProcessError as error:
             self._health.lookups_failed += 1
-            self._meet_now.set()  # whether the process hangs is found out now, not at the next check
+            self._meet_now.set()  # check now whether the process is hung
             log.debug("lookup answered from memory: %s", error)
         self._cache.add(key, await self._open_untrusted(digest, found), self._now_s())
         return self._cache.live(key, self._now_s())
@@ -356,7 +356,7 @@ class DhtDirectory:
             failures = 0 if met is _Met.ALL else failures + 1
             if met is _Met.ALL:
                 delay_s = self._times.check_every_s * self._rng.uniform(0.8, 1.2)
-            elif met is _Met.SOME:  # whoever has just started answers soon, a light client never
+            elif met is _Met.SOME:  # a starting peer responds soon, a light client never
                 delay_s = backoff_s(failures, self._rng)
             else:
                 delay_s = min(backoff_s(failures, self._rng), self._times.retry_max_s)
@@ -377,7 +377,7 @@ class DhtDirectory:
         had_peers = self._health.dht_peers > 0
         self._health.met(met, statistics, trio.current_time())
         if statistics.peers and not had_peers:
-            self._announce_everything_again()  # until now nobody else has stored what we announced
+            self._announce_everything_again()  # no peer has stored our records yet
         if not statistics.peers:
             return _Met.NOBODY
         return _Met.ALL if all(greeting.answered for greeting in met.greetings) else _Met.SOME

@@ -78,7 +78,7 @@ class DhtLink:
             while True:
                 length = body_length_untrusted(await self._receive_exactly(LENGTH.size))
                 number, answer = answer_untrusted(await self._receive_exactly(length))
-                if number in self._waiting:  # otherwise whoever asked has given up
+                if number in self._waiting:  # otherwise the caller has given up
                     self._waiting[number].send_nowait(answer)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass

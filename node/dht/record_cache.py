@@ -28,7 +28,7 @@ class RecordCache:
         """Add verified statements found under the key."""
         owners = self._keys.setdefault(key, {})
         self._keys.move_to_end(key)
-        # Also what was believed by a clock that was ahead: it would outdo whatever its owner says now.
+        # Also drop records accepted while our clock was ahead: they would outrank their owner's new ones.
         for owner in [owner for owner, known in owners.items() if not is_of_now(known, now_s)]:
             del owners[owner]
         for statement in statements:

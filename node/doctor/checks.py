@@ -66,7 +66,7 @@ def examine(effective: Effective) -> Iterator[Finding]:
     yield _versions()
     status = running_node(paths)
     if status is not None:
-        yield from of_running(status)  # its ports are taken by itself
+        yield from of_running(status)  # the node itself holds its ports
         yield from from_outside(status)
     else:
         yield from _ports(config)

@@ -104,10 +104,10 @@ def make_private_dir(path: Path, flag: str = "--state-dir") -> None:
     if not os.access(path, os.W_OK | os.X_OK):
         raise PermissionRefusedError(f"cannot write in {path}", hint)
     if stat.S_IMODE(info.st_mode) & 0o022:
-        # A folder that others write in, such as /tmp, is in use for something else: closing it would break that.
+        # A directory that others write to, such as /tmp, is shared: restricting it would break them.
         raise PermissionRefusedError(f"{path} can be written by other users", hint)
     if stat.S_IMODE(info.st_mode) & 0o077:
-        # The folder is ours; closing it is what the person would be told to do.
+        # The directory is ours, so restrict it instead of asking the user to.
         path.chmod(0o700)
 
 

@@ -44,7 +44,7 @@ class Supervisor:
         address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-                # A supervisor that does not read must not hold up the event loop; the next line says as much.
+                # A supervisor that does not read must not block the loop; the next message repeats this.
                 sock.setblocking(False)
                 sock.sendto(text.encode(), address)
         except OSError as error:

@@ -82,7 +82,7 @@ def line_of(text: str, key: str) -> int | None:
     candidates = [index for index, line in enumerate(lines) if parts[-1] in line]
     for index in candidates[:_LOOKED_AT_MAX]:
         before = _loaded(lines[:index])
-        if before is None or _has(before, parts):  # within a list or a text of several lines
+        if before is None or _has(before, parts):  # inside a multi-line list or string
             continue
         ends = range(index + 1, min(len(lines), index + _LOOKED_AT_MAX) + 1)
         after = next((found for end in ends if (found := _loaded(lines[:end])) is not None), {})
@@ -105,7 +105,7 @@ def _decoded(raw: bytes) -> str:
 
 
 def _parsed(path: Path, text: str) -> TomlFile:
-    text += "\n"  # of a last line without an end tomllib does not say where the mistake is
+    text += "\n"  # without it, tomllib does not locate an error in the last line
     for _ in range(_REPAIRS_MAX):
         try:
             file = TomlFile(path, text, tomllib.loads(text))
@@ -120,7 +120,7 @@ def _parsed(path: Path, text: str) -> TomlFile:
             lines, line, column = text.split("\n"), int(place[1]) - 1, int(place[2]) - 1
             if lines[line][column : column + 1] not in _UNSEEN:
                 raise _explained(path, lines[line], line + 1, error) from error
-            # The parser stopped at it, so it is no part of a text: an ordinary blank is what it looks like.
+            # The parser stopped here, so it is not inside a string and was meant as an ordinary space.
             lines[line] = f"{lines[line][:column]} {lines[line][column + 1 :]}"
             text = "\n".join(lines)
     raise ConfigError(

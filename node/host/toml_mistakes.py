@@ -99,7 +99,7 @@ def _numbers(text: str) -> list[str]:
     elif marks > 2 or (marks == 2 and len({*digits} & {*",."}) == 1):
         return []
     elif marks == 1 and digits[last] == "," and len(part) == 3 and whole.strip("0"):
-        read = [joined, decimal]  # 20,000 is twenty here and twenty thousand there
+        read = [joined, decimal]  # 20,000 is 20 or 20000, depending on the locale
     else:
         read = [decimal]
     return [sign + number + exponent for number in read]

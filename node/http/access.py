@@ -81,7 +81,7 @@ class Access:
 
     def accepts(self, tokens: tuple[str, ...]) -> bool:
         """Tell whether one of these is the token."""
-        # All are compared, and each in constant time: how long it takes says nothing.
+        # Compare all of them, each in constant time, so that timing reveals nothing.
         own = self.token.encode()
         found = [hmac.compare_digest(text.encode(errors="replace"), own) for text in tokens]
         return any(found)

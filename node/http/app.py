@@ -28,7 +28,7 @@ _TYPES: Final = {
     "js": "text/javascript; charset=utf-8",
 }
 _HEADERS: Final = {
-    # Nothing from outside, nothing inline: markup in a name could not do anything even if it got onto the page.
+    # No external or inline content, so markup injected through a name could do nothing.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src data:; "
     "connect-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'",
     "X-Content-Type-Options": "nosniff",
@@ -149,7 +149,7 @@ def _for_people(app: QuartTrio, shown: Shown, cookie: str) -> None:
         if token is None:
             answer: Response = await page()
             return answer
-        # Out of the address bar, and of the history: the page goes on with the cookie.
+        # Keep the token out of the address bar and history; the page continues with the cookie.
         response = Response(status=303, headers={"Location": "/"})
         response.set_cookie(cookie, token, httponly=True, samesite="Lax")
         return response
@@ -168,7 +168,7 @@ def _text(text: str, status: int) -> Response:
 
 
 def _json(data: Any) -> Response:
-    # A loss that diverged is not a number, and JSON has none: browsers refuse `NaN`.
+    # A diverged loss is NaN, which JSON lacks and browsers reject.
     body = json.dumps(_finite(data), separators=(",", ":"))
     return Response(body, content_type="application/json")
 

@@ -90,12 +90,12 @@ class DeadlineStream(trio.abc.HalfCloseableStream):
         await self._inner.wait_send_all_might_not_block()
 
     async def send_eof(self) -> None:
-        # The library closes from a task that it cancels meanwhile: without the shield it never gets to closing.
+        # The library closes from a task that it is cancelling, so closing needs a shield.
         with trio.CancelScope(shield=True):
             await self._inner.send_eof()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        # In small pieces: the library bounds what it has of an unfinished request only between two of them.
+        # Read small chunks: the library checks an incomplete request's size only between reads.
         return await self._inner.receive_some(min(max_bytes or _RECEIVED_MAX, _RECEIVED_MAX))
 
     async def aclose(self) -> None:

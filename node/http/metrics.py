@@ -191,7 +191,7 @@ class _StatusCollector(Collector):
         self._status = status
 
     def describe(self) -> Iterable[Family]:
-        return ()  # names are known, and differ; nobody else registers here
+        return ()  # names are known and unique in this private registry
 
     def collect(self) -> Iterator[Family]:
         return families(self._status())

@@ -81,7 +81,7 @@ def _limits() -> Config:
 
 
 def _cannot_listen(address: HttpAddress, error: OSError, option: str) -> NodeError:
-    # trio wraps what the kernel said once more.
+    # trio wraps the OS error in another one.
     number = error.errno or getattr(error.__cause__, "errno", None)
     reason = f"cannot listen for HTTP on {address}: {error.strerror or error}"
     if number == errno.EADDRINUSE:

@@ -135,7 +135,7 @@ class Notices:
                     limiter=self._asking,
                     abandon_on_cancel=True,
                 )
-                self._in_vain = -1  # somebody is there
+                self._in_vain = -1  # the server responded
                 self._notice = self._poll.answered_untrusted(status, body)
                 problem = ""
             except NoticeError as error:

@@ -96,7 +96,7 @@ class PausingService:
         self._look()
         return {**self.status(), "was_paused": was_paused}
 
-    # --- pieces ---
+    # --- helpers ---
 
     def _look(self) -> None:
         before = self._core.kept

@@ -149,7 +149,7 @@ class NodeLifecycle:
     def _carry_out(self, effect: Effect) -> None:
         match effect:
             case Entered(state, reason):
-                # A phrase for each state: of one that comes and goes, the others are still seen.
+                # One log phrase per state, so that a flapping state does not suppress the others.
                 extra = {"display": "state: active"} if state is LifecycleState.SERVING else DISPLAY
                 log.info(f"state: {state} (%s)", reason, extra=extra)  # noqa: G004
                 if self._on_change:

@@ -32,11 +32,11 @@ def check_installed() -> None:
 def status_of(address: str, *, invite: str | None = None) -> dict[str, Any]:
     """Do what `node.light.ask.status_of` does."""
     check_installed()
-    # -P: nothing in the folder one happens to be in may take the place of a module.
+    # -P keeps files in the working directory from shadowing modules.
     command_line = [sys.executable, "-P", "-m", "murmura.node.light.client", address]
     if invite is not None:
         command_line.append("--invited")
-    # The invite may hold a key, which everybody on this machine could read on a command line: it goes to stdin.
+    # The invite may hold a key, and command lines are visible to all users, so it goes to stdin.
     try:
         done = subprocess.run(
             command_line,

@@ -59,7 +59,7 @@ class Questions:
         self._p2pd = p2pd
         end_s = time.monotonic() + START_S
         try:
-            # Open until this process ends, however it does: p2pd ends with its last lasting connection.
+            # Stays open until this process exits. p2pd exits when its last persistent connection closes.
             self._lasting = self._first_connection(end_s)
             with ExitStack() as undo:
                 undo.callback(self.close)

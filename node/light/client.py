@@ -179,9 +179,7 @@ async def _ask_all(
 
 def main(arguments: list[str]) -> int:
     """Ask and print. The exit code is that of the error (node.exit_codes)."""
-    logging.disable(
-        logging.CRITICAL
-    )  # what libp2p thinks of the peer is not for the person who asks
+    logging.disable(logging.CRITICAL)  # hide libp2p's own logs from the user
     parser = argparse.ArgumentParser(prog="murmura.node.light.client")
     parser.add_argument("address", metavar="MULTIADDR", nargs="+")
     parser.add_argument("--deadline-s", type=float, default=DEADLINE_S)

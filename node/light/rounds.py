@@ -39,7 +39,7 @@ class Rounds:
         rows: list[dict[str, Any]] = [{} for _ in self._targets]
         held_back = self._ask({target.peer for target in self._targets}, rows)
         if held_back:
-            # p2pd waits for up to minutes before it tries anew where it has failed. Another one knows nothing of that.
+            # p2pd backs off for up to minutes after a failed dial. A new p2pd has no backoff state.
             self.close()
             self._begin()
             self._ask(held_back, rows)
@@ -61,7 +61,7 @@ class Rounds:
                 if self._ask_one(peer, rows):
                     held_back.add(peer)
 
-        # Daemons: Ctrl-C must not wait for who does not answer.
+        # Daemon threads, so that Ctrl-C does not wait for unresponsive nodes.
         threads = [
             threading.Thread(target=work, daemon=True) for _ in range(min(AT_ONCE, len(peers)))
         ]

@@ -43,8 +43,8 @@ class ShortP2pd:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=subprocess.STDOUT,
-                    env=os.environ | {"GOLOG_LOG_LEVEL": "fatal"},  # why it ends, not what it sees
-                    process_group=0,  # Ctrl-C is for the one who asks
+                    env=os.environ | {"GOLOG_LOG_LEVEL": "fatal"},  # log only why it exits
+                    process_group=0,  # Ctrl-C goes to the caller only
                 )
         except OSError as error:
             self._folder.cleanup()

@@ -280,7 +280,7 @@ class P2pdHost:
         stream: P2pdStream | None = None
         was_relayed = self._known.was_relayed(peer)
         if was_relayed or peer in self._known.connected or not self._known.addresses(peer):
-            # p2pd has a connection, or finds an address by itself; it would not go through others.
+            # p2pd uses an existing connection or finds an address itself, but never tries a relay.
             wait_s = RELAYED_S if was_relayed else DIRECT_S
             with trio.move_on_after(wait_s), suppress(P2pdGoneError, P2pdRefusedError):
                 stream = await self._client.open_stream(peer, protocol)
@@ -304,7 +304,7 @@ class P2pdHost:
         """Serve a protocol. Returns at once while p2pd restarts: the handler is registered when it is back."""
         self._inbound.handlers[protocol] = handler
         if self._up.is_set():
-            # When p2pd dies just now, coming back registers it.
+            # If p2pd dies now, the restart registers the handler.
             with suppress(P2pdGoneError):
                 await self._client.register_handler(protocol, self._options.streams_path)
 
@@ -393,7 +393,7 @@ class P2pdHost:
             await self._register_handlers()
         except (P2pdGoneError, P2pdRefusedError) as error:
             raise P2pdStartError(str(error)) from error
-        # The ports it has chosen are ours from now on, over restarts too: peers know them.
+        # Keep the chosen ports across restarts, since peers know them.
         listen = [with_port_of(address, self._addresses) for address in self._options.listen]
         self._options = dataclasses.replace(self._options, listen=listen)
         self._process = process

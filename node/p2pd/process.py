@@ -120,11 +120,11 @@ class P2pdProcess:
             while self._child.poll() is None:
                 try:
                     peer, _ = await client.identify()
-                    self._lines.clear()  # how it started does not explain how it ends
+                    self._lines.clear()  # startup output does not explain a later exit
                     return peer
                 except P2pdGoneError:
                     await trio.sleep(_POLL_S)
-            await self._log_read.wait()  # its last words may still be in the pipe
+            await self._log_read.wait()  # its last output may still be in the pipe
             raise P2pdStartError(f"p2pd ended with code {self._child.poll()}: {self.last_lines()}")
         raise P2pdStartError(f"p2pd did not answer within {start_s_max:g} s: {self.last_lines()}")
 
@@ -226,8 +226,8 @@ def _arguments(options: P2pdOptions) -> list[str]:
         "autoRelay": bool(options.trusted_relays),
         "autonat": options.autonat,
         "natPortMap": options.nat_port_map,
-        # Peers' addresses: without the Kademlia of libp2p a peer that is known by its PeerID alone cannot be dialled,
-        # and every node would know only those it met itself.
+        # Peer routing: without libp2p's Kademlia, a peer known only by its PeerID cannot be dialled,
+        # and each node would know only the peers that it has met itself.
         "dhtServer": True,
         "connManager": True,
         "connLo": options.connections_low,
@@ -262,7 +262,7 @@ def _parse_log_line(raw: bytes) -> tuple[int, str]:
     levels = {
         "debug": logging.DEBUG,
         "info": logging.DEBUG,
-        "warn": logging.DEBUG,  # the weather of an open network: failed dials, odd estimates
+        "warn": logging.DEBUG,  # routine on an open network: failed dials, odd estimates
         "error": logging.WARNING,
     }
     text = raw.decode("utf-8", "replace").strip()

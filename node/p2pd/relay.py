@@ -88,7 +88,7 @@ class Relay:
 
     async def _serve(self, source: Stream) -> None:
         """Handle a circuit request, and forward its traffic until one end closes."""
-        # Until it is known who asks, the stream takes a stranger's place; a circuit is counted by itself.
+        # Until the caller is known, the stream takes a non-member slot. Circuits are counted separately.
         admission = self._guard.admit_stream(source.peer, source.origin)
         if admission is None:
             return

@@ -144,7 +144,7 @@ class Checkpoints:
         """Why a checkpoint is not being written; empty if there is no problem."""
         return self._disk_problem or next(iter(self._part_problems.values()), "")
 
-    # --- what a mode asks (swarm.mode.Keeper) ---
+    # --- the interface for modes (swarm.mode.CheckpointStore) ---
 
     @property
     def enabled(self) -> bool:
@@ -170,7 +170,7 @@ class Checkpoints:
             return
         try:
             version, tensors, facts = await self._copy(part, compute)
-            # Without waiting: had the writer gone meanwhile, this one is left out.
+            # Never block: if the writer is no longer available, skip this checkpoint.
             self._send.send_nowait((part, version, tensors, facts))
             self._own_cadences[part.name].wrote(trio.current_time(), version)
         except trio.WouldBlock:
@@ -179,7 +179,7 @@ class Checkpoints:
         except OSError as error:
             self._own_cadences[part.name].wrote(trio.current_time(), part.version)  # retry when due
             self._note_disk_error(error)
-        except Exception as error:  # noqa: BLE001 - the boundary: no part's trouble is the mode's
+        except Exception as error:  # noqa: BLE001 - a part's failure must not fail the mode
             self._note_failure(part.name, error)
 
     async def offer_own(self, part: Part, compute: ComputeThread) -> None:
@@ -202,7 +202,7 @@ class Checkpoints:
         except OSError as error:
             self._note_disk_error(error)
             return False
-        except Exception as error:  # noqa: BLE001 - the boundary: the next part is written all the same
+        except Exception as error:  # noqa: BLE001 - the next part is still written
             self._note_failure(part.name, error)
             return False
 
@@ -223,7 +223,7 @@ class Checkpoints:
     def leave_with(self, parts: Sequence[Part]) -> None:
         """Mark unsaved parts as lost until peers have them or `save_last` has written them."""
         if self.enabled:
-            # At version 0 a part is as anybody would begin it, and no loss.
+            # A part at version 0 is the initial state, so nothing is lost.
             unwritten = [part for part in parts if part.version and not self._is_here(part)]
             self.lost = {part.name: "there was no time left" for part in unwritten}
 
@@ -260,7 +260,7 @@ class Checkpoints:
                 )
             except OSError as error:
                 self._note_disk_error(error)
-            except Exception as error:  # noqa: BLE001 - the boundary: no part's trouble is the mode's
+            except Exception as error:  # noqa: BLE001 - a part's failure must not fail the mode
                 self._note_failure(part.name, error)
         with suppress(OSError):
             self.abandoned = await trio.to_thread.run_sync(scan_abandoned, self._folder.parent)
@@ -320,12 +320,12 @@ class Checkpoints:
             self._note_problem(f"checkpoints cannot be set aside: {error.strerror}")
         return str(aside)
 
-    # --- pieces ---
+    # --- helpers ---
 
     def _is_here(self, part: Part) -> bool:
         try:
             order = part.facts(part.version).epoch, part.version
-        except Exception:  # noqa: BLE001 - whoever writes it meets the same, and says so
+        except Exception:  # noqa: BLE001 - the write fails likewise and reports it
             return False
         return any(
             c.manifest.part == part.name
@@ -469,7 +469,7 @@ async def _discard(copied: Copied) -> None:
 
 
 def _delete_new(folder: Path, before: Set[Path]) -> None:
-    """Delete what was added below `folder`, and the folder itself if it is empty then."""
+    """Delete what was added below `folder`, and the directory itself if it is then empty."""
     for path in [*sorted(set(folder.rglob("*")) - before, reverse=True), folder]:
         with suppress(OSError):
             if path.is_dir():

@@ -61,7 +61,7 @@ def known_here(config: NodeConfig, paths: Paths) -> Callable[[RunID], bool]:
     """Return a predicate for whether this node has been in a run or is invited to it."""
     try:
         invited = invite_from_text(config.join).run if config.join else None
-    except InviteError:  # told elsewhere
+    except InviteError:  # reported elsewhere
         invited = None
     return lambda run: run == invited or (paths.run_dir(run) / "run.msgpack").exists()
 
@@ -183,7 +183,7 @@ def written_data_key(config: NodeConfig, key: str) -> str:
     path = Path(config.run).expanduser()
     try:
         data = read_toml_file(path, "the run file", bytes_max=FILE_BYTES_MAX).data.get("data")
-    except NodeError:  # told where the run is read
+    except NodeError:  # reported where the run is read
         return ""
     value = data.get(key) if isinstance(data, dict) else None
     return value if isinstance(value, str) else ""

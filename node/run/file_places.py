@@ -68,5 +68,5 @@ def remember_model_folder(run: RunSpec, folder: Path) -> None:
         with suppress(FileNotFoundError):
             here.unlink()
         here.symlink_to(place)
-    except OSError as error:  # training goes on without it
+    except OSError as error:  # training continues without it
         log.warning("cannot save the model's path for the next start: %s", error.strerror)

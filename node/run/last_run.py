@@ -141,9 +141,9 @@ def _newest(paths: Paths) -> LastRun | None:
         except ValueError:
             continue
         known = tuple(kept_addresses(folder))[:ADDRESSES_MAX]
-        if not known:  # nobody can have sent it
+        if not known:  # no peer can have sent it
             return LastRun(run=bytes(run), file=str(paths.kept_run(run)))
-        # The key of a private run is in its folder, too, but a node that joins has it from its invite.
+        # A private run's key is also in its directory, but a joining node takes it from the invite.
         key = folder / "key"
         run_key = key.read_bytes() if key.exists() else b""
         with suppress(InviteError):

@@ -151,7 +151,7 @@ def attach(
             raise ConfigError("average_statistics requires the outer method `diloco`")
         monitor = ConsistencyMonitor(UnsharedState(model, optimizer, learner.named_parameters()))
         _leave_former(swarm)
-        if not swarm_or_invite:  # before anything waits for friends
+        if not swarm_or_invite:  # before anything waits for peers
             sys.stdout.write(f"other peers can join with the invite {swarm.invite}\n")
             sys.stdout.flush()
         attached = Attachment(swarm, optimizer, learner, monitor, asked=swarm_or_invite)
@@ -387,7 +387,7 @@ class Attachment:
         try:
             self._thread.until_batch(self._waits)
         except NetworkEndedError as error:
-            # Hours of somebody's training are worth more than its being common.
+            # Hours of a user's training matter more than keeping the model shared.
             self.is_here = False
             log.warning("the node has stopped, and training continues alone: %s", error)
 
@@ -415,7 +415,7 @@ def _opened(
     run = None if invite else attached_run(name, spec, strategy, steps=steps)
     run = run and replace(run, security=SecuritySpec(owner_key=owner_key))
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))
-    if former is not None and former.has_peers:  # a cell that is run again goes on with them
+    if former is not None and former.has_peers:  # a rerun cell continues with them
         run, invite = None, former.invite
     return join(invite, run=run, listen=listen, state_dir=state_dir).open()
 

@@ -96,7 +96,7 @@ def script_run(
         mode="collective" if isinstance(strategy, CollectiveSpec) else "gossip",
         data=ScriptDataSpec(kind="script"),
         model=model_spec(optimizer),
-        optimizer=SgdSpec(kind="sgd"),  # of no effect: the script brings its own
+        optimizer=SgdSpec(kind="sgd"),  # unused: the script has its own
         training=TrainingSpec(steps=WITHOUT_END, evaluate_every=0),
         security=SecuritySpec(owner_key=owner_key),
         table=strategy,
@@ -123,7 +123,7 @@ def attached_run(
         mode="collective" if isinstance(strategy, CollectiveSpec) else "gossip",
         data=ScriptDataSpec(kind="script"),
         model=model,
-        optimizer=SgdSpec(kind="sgd"),  # of no effect, as above
+        optimizer=SgdSpec(kind="sgd"),  # unused, as above
         training=training,
         table=strategy,
     )

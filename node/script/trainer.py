@@ -128,9 +128,7 @@ class TrainerCallback(_Base):  # type: ignore[misc]
             control.should_training_stop = True
 
     def on_train_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-        if (
-            self.attached is not None
-        ):  # the best checkpoint is back in the model: the person's choice
+        if self.attached is not None:  # the user chose to restore the best checkpoint
             self.attached.leave(average=not args.load_best_model_at_end)
 
 

@@ -74,7 +74,7 @@ class Allowlist:
             host, run, run_key=run_key, guard=guard, rates=rates, limits=_SHORT
         )
 
-    # --- who is heard ---
+    # --- access checks ---
 
     @property
     def owner(self) -> PeerID | None:
@@ -154,7 +154,7 @@ class Allowlist:
                 with trio.move_on_after(LOOK_EVERY_S):
                     await self._changed.wait()
                 self._changed = trio.Event()
-                # Who does not know the run yet may not be let in to ask for it.
+                # A node that does not know the run yet may be denied access to request it.
                 if self.owner is not None or self._membership.spec is None:
                     await self._meet_all()
 

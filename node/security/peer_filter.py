@@ -41,7 +41,7 @@ class FilteredHost:
         return self._host.addresses()
 
     async def connect(self, address: str) -> PeerID:
-        with suppress(ValueError):  # the host says what is wrong with it
+        with suppress(ValueError):  # the host reports the invalid address
             self._check(PeerID.from_text(address.rpartition("/p2p/")[2]))
         return await self._host.connect(address)
 

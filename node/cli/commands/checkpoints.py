@@ -296,7 +296,7 @@ def _is_training(run: RunID, node: ChosenNode) -> bool:
     try:
         with node.connect() as client:
             return bool(client.call("status")["run"]["run_id"] == str(run))
-    except NodeError:  # nobody is there
+    except NodeError:  # no daemon is running
         return False
 
 

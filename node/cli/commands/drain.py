@@ -73,7 +73,7 @@ def _lost(end: ControlClient) -> dict[str, str]:
     """Return what the node could not write, and why."""
     try:
         lost: dict[str, str] = end.answer(_POLL_S)["lost"]
-    except NodeError:  # it was ended before it could say so, or is of a version that does not
+    except NodeError:  # killed before responding, or an earlier release
         return {}
     return lost
 
@@ -93,9 +93,9 @@ def _wait_until_gone(client: ControlClient, drain_s: float) -> None:
             waiting = ""
         except NotRunningError:
             return
-        if (phrase := _NUMBER.sub("", waiting)) not in said:  # numbers that count down are no news
+        if (phrase := _NUMBER.sub("", waiting)) not in said:  # ignore countdown changes
             said.add(phrase)
-            # On stderr: what this command is asked for is that the node is gone.
+            # Progress goes to stderr, since it is not the command's result.
             limit = (
                 "" if waiting == _SAVING else f" (at most {max(0.0, drain_s - elapsed_s):.0f} s)"
             )

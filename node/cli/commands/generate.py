@@ -33,12 +33,12 @@ def command(*, model: Path, prompt: str, length: int, temperature: float, seed: 
 
     load_torch(
         cores_available()
-    )  # first of all: beside a node that trains, threads that spin are many times slower
+    )  # do this first: next to a training node, spinning threads are many times slower
     from murmura.node.run.model import open_model
 
     opened = open_model(model)
     click.echo(prompt, nl=False)
     for piece in opened.written(prompt, length=length, temperature=temperature, seed=seed):
-        # What a model has learned to write may be anything, escape sequences included.
+        # Model output is untrusted and may contain escape sequences.
         click.echo(shown_lines(piece), nl=False)
     click.echo()

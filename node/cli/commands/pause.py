@@ -88,7 +88,7 @@ def _wait_until_paused(node: ChosenNode) -> None:
         if status["life"]["state"] == "paused":
             return
         waiting = waits_for(status)
-        if (phrase := _NUMBER.sub("", waiting)) not in said:  # numbers that count down are no news
+        if (phrase := _NUMBER.sub("", waiting)) not in said:  # ignore countdown changes
             said.add(phrase)
             click.echo(shown(waiting), err=True)
         time.sleep(_POLL_S)

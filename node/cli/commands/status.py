@@ -79,7 +79,7 @@ def _watch(connect_to_node: Callable[[], ControlClient]) -> int:
     def ask() -> dict[str, Any]:
         with connect_to_node() as client:
             report: dict[str, Any] = client.call("status")
-            with suppress(ControlError):  # a daemon of before knows no history
+            with suppress(ControlError):  # older daemons have no history
                 report["history"] = client.call("history")
         return report
 

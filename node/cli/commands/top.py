@@ -127,7 +127,7 @@ def _table(rows: Sequence[Row], speeds: dict[str, float]) -> Table:
         )
     for row, cells in zip(rows, lines, strict=True):
         style = "red" if row["status"] is None else ""
-        # Text: what nodes say of themselves is never markup.
+        # Use Text, so that strings from nodes are never parsed as markup.
         table.add_row(*(Text(cell) for cell in cells), style=style)
     return table
 

@@ -69,9 +69,7 @@ class RecordStore:
         self._records.setdefault(digest, {})[statement.owner] = StoredRecord(statement, raw)
         self._account(statement.owner, growth, records=0 if held else 1)
         heapq.heappush(self._expiries, (statement.expires_s, digest, statement.owner))
-        if (
-            len(self._expiries) > 2 * self._count + 64
-        ):  # most entries speak of records that were replaced
+        if len(self._expiries) > 2 * self._count + 64:  # most entries refer to replaced records
             self._rebuild_expiries()
         return None
 

@@ -9,7 +9,7 @@ from murmura.node.demo.plan import Plan, text_table, write_plan
 
 PEERS: Final = 4
 STEPS: Final = 1200
-"""Local steps per peer: 2 min for four on two cores. The papers' momentum needs over these 40 rounds."""
+"""Local steps per peer: 2 min for four on two cores. 40 rounds are too few for the papers' momentum."""
 
 
 def make_plan(run_file: Path, *, data: str, steps: int) -> Plan:

@@ -73,7 +73,7 @@ def kill_trainer(watch: Watch[PipelineCluster], name: str) -> Killed:
 def _kill(watch: Watch[PipelineCluster], victim: PipelineSnapshot, step: int, held: str) -> Killed:
     began_s = time.monotonic()
     watch.kill(victim.name)
-    # Whatever is in progress now: were the step committed in the moment of the kill, the next one is what must recover.
+    # Use the step in progress now: if one was committed during the kill, the next must recover.
     in_progress = watch.look().step + 1
     watch.screen.say(f"SIGKILL: node {victim.name} ({_title(victim)}) in step {step}, with {held}")
     watch.until(

@@ -73,7 +73,7 @@ def run(options: Options, folder: Path, screen: Screen, *, model: Path) -> Resul
 
 def _train(plan: Plan, folder: Path, model: Path, screen: Screen, *, plant: str) -> Outcome:
     """Train to the last step, injecting the scheduled events."""
-    # Who joins reads no file because a peer names it, so each is told where the text is.
+    # Joining nodes never read a path named by a peer, so each is given the text's location.
     flags = (*NODE_FLAGS, "--data", pipeline_of(plan.run).data.pattern)
     with Watch(folder, screen, view(pipeline_of(plan.run).steps), flags) as watch:
         started = _start(watch, plan, plant=plant)
@@ -134,7 +134,7 @@ def _leave(watch: Watch[PipelineCluster], model: Path) -> list[str]:
     return watch.leave()
 
 
-# --- the other side ---
+# --- the baseline ---
 
 
 def _compare(plan: Plan, folder: Path, model: Path, screen: Screen) -> Comparison:
