@@ -42,7 +42,7 @@ from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.endpoints import HEADER_BYTES, SHORT, Endpoint
 from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.models import Models
@@ -134,7 +134,7 @@ class MoeMode:
         """Answers are rows of experts, their parameters, verdicts, offers, manifests and chunks."""
         rows_bytes = self._run.training.batch * self._model.context * self._model.width * 8
         return Limits(
-            header_bytes_max=64 * 1024 if self._run.start is None else _LIST_BYTES,
+            header_bytes_max=HEADER_BYTES if self._run.start is None else _LIST_BYTES,
             body_bytes_max=max(
                 MANIFEST_BYTES_MAX, rows_bytes, _expert_bytes(self._model, self._spec)
             ),
@@ -144,11 +144,10 @@ class MoeMode:
     def wire(self) -> Mapping[str, Endpoint]:
         if self._peer is None or self._placing is None or self._state is None:
             return {}
-        short = Limits(header_bytes_max=64 * 1024, body_bytes_max=0, tensors_max=0)
         wire = {
             **self._peer.wire(),
             **self._placing.wire(),
-            STATE_SERVICE: Endpoint(self._answer_state, lambda peer: short),
+            STATE_SERVICE: Endpoint(self._answer_state, lambda peer: SHORT),
             GOSSIP_SERVICE: Endpoint(self._answer_gossip, self._gossip_limits),
         }
         return self._initial.beside(wire) if self._initial is not None else wire

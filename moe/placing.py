@@ -27,7 +27,7 @@ from murmura.moe.replicating import ReplicaPlacing
 from murmura.moe.server import Expert, build_expert
 from murmura.moe.snapshots import ExpertSnapshots
 from murmura.moe.spot_check import SpotChecker
-from murmura.protocols.core import DrainWanted, Tick
+from murmura.protocols.core import DrainWanted
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.ids import PeerID
@@ -180,7 +180,7 @@ class ExpertPlacing:
             nodes_to_start=spec.nodes_to_start,
         )
         self._driver: Driver[Event] = Driver(
-            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
+            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
         self.snapshots = ExpertSnapshots(context, peer.server, resources.compute, resources.codec)
         self._handing: dict[ExpertUID, _Offered] = {}
@@ -294,10 +294,6 @@ class ExpertPlacing:
         return self.snapshots.kept
 
     # --- events and effects ---
-
-    def _tick(self, now_s: float) -> None:
-        if now_s >= self.core.wake_at_s:
-            self._driver.feed(Tick(now_s))
 
     def _dispatch(self, event: Event) -> None:
         before = self.core.to_take_back

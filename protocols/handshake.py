@@ -13,7 +13,7 @@ import msgpack
 
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import WIRE_VERSION, ErrorReply, Hello, Welcome
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.untrusted import decode_untrusted, decoder_of
 
 _PROOF_CONTEXT: Final = "murmura hello"
 
@@ -83,11 +83,5 @@ def decode_hello_untrusted(message: Any) -> Hello | ErrorReply:
     return decode_untrusted(Hello, message)
 
 
-def decode_welcome_untrusted(message: Any) -> Welcome:
-    """Read the server's answer to a Hello it accepts. Raises RemoteProtocolError only."""
-    return decode_untrusted(Welcome, message)
-
-
-def decode_error_reply_untrusted(message: Any) -> ErrorReply:
-    """Read an ERROR frame's message. Raises RemoteProtocolError only."""
-    return decode_untrusted(ErrorReply, message)
+decode_welcome_untrusted = decoder_of(Welcome)
+decode_error_reply_untrusted = decoder_of(ErrorReply)

@@ -6,10 +6,10 @@ This is the `begin` service. The first hosting node starts the run and all other
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.untrusted import decoder_of
 
 BEGIN_SERVICE: Final = "begin"
 GONE_S: Final = 60.0
@@ -49,6 +49,4 @@ class Beginning:
             self._heard_s = now_s
 
 
-def begin_reply_untrusted(message: Any) -> BeginReply:
-    """Decode a reply. Raises RemoteProtocolError only."""
-    return decode_untrusted(BeginReply, message)
+begin_reply_untrusted = decoder_of(BeginReply)

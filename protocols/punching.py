@@ -16,7 +16,7 @@ from murmura.protocols.addresses import address_problem, host_of, is_public, por
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Range, Size
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.untrusted import decode_untrusted, decoder_of
 
 INTRODUCE_SERVICE: Final = "introduce"
 PUNCH_SERVICE: Final = "punch"
@@ -94,11 +94,6 @@ def begins(one: PeerID, other: PeerID) -> bool:
     return bytes(one) < bytes(other)
 
 
-def introduce_request_untrusted(message: Any) -> IntroduceRequest:
-    """Decode an introduction request. Raises RemoteProtocolError only, like the other decoders."""
-    return decode_untrusted(IntroduceRequest, message)
-
-
 def introduce_reply_untrusted(message: Any) -> IntroduceReply:
     reply = decode_untrusted(IntroduceReply, message)
     _check_plain(reply.addresses)
@@ -109,10 +104,6 @@ def punch_request_untrusted(message: Any) -> PunchRequest:
     request = decode_untrusted(PunchRequest, message)
     _check_plain(request.addresses)
     return request
-
-
-def punch_reply_untrusted(message: Any) -> PunchReply:
-    return decode_untrusted(PunchReply, message)
 
 
 def _check_plain(addresses: Sequence[str]) -> None:
@@ -147,3 +138,7 @@ class Retries:
             self._peers[peer] = now_s, tried_s, tries
         self._peers = {p: s for p, s in self._peers.items() if now_s - s[0] < self._FORGET_S}
         return found
+
+
+introduce_request_untrusted = decoder_of(IntroduceRequest)
+punch_reply_untrusted = decoder_of(PunchReply)

@@ -8,11 +8,11 @@ from __future__ import annotations
 import enum
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from murmura.protocols.addresses import is_public
 from murmura.protocols.schema import Range, Size
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.untrusted import decoder_of
 
 REACH_SERVICE: Final = "reach"
 PORTS_MAX: Final = 4
@@ -84,11 +84,5 @@ def reach_from(
     return Reach(Way.RELAYED if relays else Way.NONE, relays, no_way_in)
 
 
-def reach_request_untrusted(message: Any) -> ReachRequest:
-    """Decode a request. Raises RemoteProtocolError only."""
-    return decode_untrusted(ReachRequest, message)
-
-
-def reach_reply_untrusted(message: Any) -> ReachReply:
-    """Decode a reply. Raises RemoteProtocolError only."""
-    return decode_untrusted(ReachReply, message)
+reach_request_untrusted = decoder_of(ReachRequest)
+reach_reply_untrusted = decoder_of(ReachReply)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, TypeVar
 
@@ -17,6 +18,10 @@ def decode_untrusted(shape: type[T], data: Any, name: str = "") -> T:
         return schema.decode(shape, data)
     except schema.SchemaError as error:
         raise RemoteProtocolError(f"malformed {name or shape.__name__}: {error}") from error
+
+
+def decoder_of(shape: type[T]) -> Callable[[Any], T]:
+    return functools.partial(decode_untrusted, shape)
 
 
 class Tagged(Generic[T]):

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Generic, TypeVar, cast
 
 import trio
+
+from murmura.protocols.core import Tick
 
 EventT = TypeVar("EventT")
 
@@ -20,7 +22,7 @@ class Driver(Generic[EventT]):
     Args:
       handle: Passes an event to its core and performs the effects. Events it feeds are queued.
       wake_at_s: Returns when the next tick is due.
-      tick: Ticks the cores that are due.
+      tick: Ticks the cores that are due. By default, a `Tick` is fed at `wake_at_s`.
     """
 
     def __init__(
@@ -28,11 +30,11 @@ class Driver(Generic[EventT]):
         *,
         handle: Callable[[EventT], None],
         wake_at_s: Callable[[], float],
-        tick: Callable[[float], None],
+        tick: Callable[[float], None] | None = None,
     ) -> None:
         self._handle = handle
         self._wake_at_s = wake_at_s
-        self._tick = tick
+        self._tick = tick or self._feed_tick
         self._events: deque[EventT] = deque()
         self._open = False
         self._pumping = False
@@ -63,6 +65,10 @@ class Driver(Generic[EventT]):
                 self._kick = trio.Event()
         finally:
             self._open = False
+
+    def _feed_tick(self, now_s: float) -> None:
+        if now_s >= self._wake_at_s():
+            self.feed(cast("EventT", Tick(now_s)))
 
     def _pump(self) -> None:
         if self._pumping or not self._open:

@@ -58,7 +58,7 @@ EVERYWHERE: Final = ("/ip4/0.0.0.0/tcp/0", "/ip6/::/tcp/0")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """What one volunteer wants of one node. Nothing here changes what is trained."""
+    """One node's settings. None of them changes what is trained."""
 
     run: Annotated[str, Size(0, 4096)] = ""
     """Path of a run file: this node starts that run, or takes part in it when an invite or `bootstrap` names peers."""
@@ -67,13 +67,13 @@ class NodeConfig:
     new_swarm: bool = False
     """Start alone even though `bootstrap` or remembered peers exist."""
     private: bool = False
-    """Starting a run: only who holds an invite with its key may take part."""
+    """When starting a run: admit only peers whose invite has its key."""
     name: MachineName = ""
-    """What others of the run see instead of an id; anybody who knows the run may see it."""
+    """Shown in place of the peer ID, to anyone who knows the run."""
     data: Annotated[str, Size(0, 4096)] = ""
     """Where the run's text is on this machine; empty takes the place the run file names."""
     model: Annotated[str, Size(0, 4096)] = ""
-    """The run's model folder on this machine, where it is another one than the run file names."""
+    """The model's directory on this machine, if the run file names another."""
     encoding: Annotated[str, Size(0, 32)] = ""
     subset: _Column = ""
     column: _Column = ""
@@ -83,15 +83,15 @@ class NodeConfig:
     messages_column: _Column = ""
     """How `data` is read in a run where each member has its own, as for `murmura new`."""
     share_text: bool = False
-    """Give the run's text to members also where the run is public: whoever learns of it may take part."""
+    """Serve the text to members even in a public run, which anyone may join."""
     fetch_max_mb: Annotated[int, Range(1, 1 << 30)] = 40_000
-    """At most so much is fetched of a run's model and text."""
+    """The limit on downloads of a run's model and text."""
     data_folders: Annotated[tuple[Annotated[str, Size(1, 4096)], ...], Size(0, 16)] = ()
-    """Folders in which a run that was fetched from peers may name its text. Elsewhere it could probe files of one's own."""
+    """Directories in which a run from peers may name its text. Elsewhere it could probe local files."""
     host: bool = True
     """Offer to host a stage."""
     train: bool = True
-    """Offer to draw microbatches and drive them through the stages."""
+    """Offer to sample microbatches and drive them through the stages."""
     stage: Annotated[int, Range(0, 1023)] | None = None
     """Host this stage and no other; unset lets the node choose where it is needed."""
     generate: bool = True
@@ -111,7 +111,7 @@ class NodeConfig:
     nice: Annotated[int, Range(0, 19)] = 5
     """Volunteers' own programs come first; 0 asks for an equal share."""
     memory_max_mb: Annotated[int, Range(256, 1 << 24)] | None = None
-    """Over this (the node and its children together) the node takes no new work and says so; unset takes a container's limit."""
+    """Above this, with its children, the node refuses new work. Unset: the container's limit."""
     upload_mbit_s: Annotated[float, Range(0.1, 1e6)] | None = None
     """Unset is unlimited. In Mbit/s because that is what internet contracts state."""
     download_mbit_s: Annotated[float, Range(0.1, 1e6)] | None = None
@@ -119,27 +119,27 @@ class NodeConfig:
     relay: bool = True
     """Carry connections of members that cannot dial each other, within `upload_mbit_s` (protocols.relaying)."""
     port_map: bool = False
-    """Ask the router for a port that others can dial (UPnP, NAT-PMP). Off: who opens a home should have said so."""
+    """Ask the router for a port that others can dial (UPnP, NAT-PMP). It needs the user's consent."""
     isolated_after_s: Annotated[float, Range(1.0, 3600.0)] = 30.0
-    """Seconds without a peer before the node calls itself isolated and dials everybody it knows."""
+    """Seconds without a peer before the node reports that it is isolated and dials all known peers."""
     drain_s: Annotated[float, Range(1.0, 3600.0)] = 20.0
     """Spot machines and Kubernetes give 25 to 30 s in all; 5 s stay for saving and leaving."""
     stall_timeout_s: Annotated[float, Range(1.0, 86_400.0)] = 180.0
     """Liveness fails when a computation makes no progress (a layer, a tensor, a chunk) for this long."""
     notices: Literal["auto", "off", "aws", "gcp", "azure"] = "auto"
-    """Whose notices of a machine's end to ask for: auto asks the cloud that the firmware names, if any."""
+    """The cloud to poll for preemption notices. `auto` takes the one that the firmware names."""
     notices_address: Annotated[str, Size(0, 256)] = ""
     """Where to ask. Empty: the metadata server of clouds, http://169.254.169.254."""
     checkpoints: bool = True
-    """Write what this node holds to disk, and go on from it after a restart."""
+    """Write checkpoints, and resume from them after a restart."""
     checkpoint_every_s: Annotated[float, Range(0.1, 86_400.0)] = 60.0
-    """At least so many seconds between checkpoints, less than twice as many: see swarm.state.cadence."""
+    """Checkpoints are between one and two such intervals apart; see `swarm.state.cadence`."""
     checkpoint_every_steps: Annotated[int, Range(1, 2**30)] | None = None
     """Steps between checkpoints instead; of use only when all nodes of a run set the same."""
     checkpoints_kept: Annotated[int, Range(1, 1000)] = 3
-    """Of each part. With fewer than 2 there is none to fall back on."""
+    """Per part. With fewer than 2 there is none to fall back on."""
     checkpoints_kept_days: Annotated[float, Range(0.01, 36_500.0)] = 30.0
-    """Older ones are deleted, but for the newest of all."""
+    """Older ones are deleted, except the newest."""
     checkpoints_older_mb: Annotated[int, Range(0, 1 << 30)] = 2000
     """Disk space for further checkpoints at doubling ages, to which a run can be rewound."""
     schedule_hours: Annotated[tuple[Annotated[str, Size(3, 32)], ...], Size(0, 16)] = ()
@@ -147,19 +147,19 @@ class NodeConfig:
     schedule_on_battery: bool = True
     """Train while the machine runs on its battery."""
     schedule_idle_load: Annotated[float, Range(0.0, 1024.0)] | None = None
-    """Pause while other programs keep more than so many cores busy."""
+    """Pause while other programs keep more than this many cores busy."""
     tensorboard_dir: Annotated[str, Size(0, 4096)] = ""
     """Also write metrics here, as TensorBoard event files. Needs the extra `tensorboard`."""
     http_listen: Annotated[str, Size(0, 64)] = ""
     """A port of loopback, or an IP address and a port: metrics, health and a page. Empty: none; it costs 13 MB."""
     http_hosts: Annotated[tuple[Annotated[str, Size(1, 255)], ...], Size(0, 16)] = ()
-    """Names under which the page may be asked for, besides localhost and IP addresses: others are somebody's rebinding."""
+    """Allowed host names besides localhost and IP addresses, which prevents DNS rebinding."""
     transport_metrics_listen: Annotated[str, Size(0, 64)] = ""
     """p2pd's own metrics, on loopback only: p2pd serves its profiler at the same address."""
     state_dir: Annotated[str, Size(0, 4096)] = ""
     """Identity, remembered peers, run state. Empty: $XDG_STATE_HOME/murmura."""
     runtime_dir: Annotated[str, Size(0, 4096)] = ""
-    """The control socket. Empty: inside the state folder."""
+    """The control socket. Empty: inside the state directory."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["text", "json"] = "text"
 

@@ -355,7 +355,7 @@ class Attachment:
                     log.warning("the node had already stopped: %s", error)
 
     @property
-    def has_peers(self) -> bool:
+    def has_company(self) -> bool:
         """Whether this peer is in the run with at least one other peer."""
         return self.is_here and self._mode is not None and self._mode.group_status.peers > 0
 
@@ -415,7 +415,7 @@ def _opened(
     run = None if invite else attached_run(name, spec, strategy, steps=steps)
     run = run and replace(run, security=SecuritySpec(owner_key=owner_key))
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))
-    if former is not None and former.has_peers:  # a rerun cell continues with them
+    if former is not None and former.has_company:  # a rerun cell continues with them
         run, invite = None, former.invite
     return join(invite, run=run, listen=listen, state_dir=state_dir).open()
 

@@ -15,13 +15,7 @@ from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
-from murmura.swarm.state.checkpoint import (
-    FOLDER,
-    WHOLE,
-    Checkpoint,
-    Refused,
-    scan,
-)
+from murmura.swarm.state.checkpoint import FOLDER, WHOLE, Checkpoint, Refused, scan
 from murmura.swarm.state.start import AMENDMENTS
 
 if TYPE_CHECKING:

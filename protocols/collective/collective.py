@@ -254,7 +254,7 @@ class Collective:
         if self.ready:
             self.progress.wake_at_s = now_s + CHECK_S
         else:
-            self.progress.joiner(now_s, counts=self._kept)
+            self.progress.start_joining(now_s, counts=self._kept)
         return [*self._ask(now_s), *self._advance(now_s)]
 
     def handle(self, event: CollectiveEvent) -> list[CollectiveEffect]:

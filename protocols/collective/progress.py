@@ -143,7 +143,7 @@ class PeerProgress:
 
     # --- triggers ---
 
-    def joiner(self, now_s: float, *, counts: bool) -> None:
+    def start_joining(self, now_s: float, *, counts: bool) -> None:
         """Start as a joining peer. `counts` tells whether it has a state of its own."""
         self._counts = counts
         self._state = "alone"

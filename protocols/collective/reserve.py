@@ -142,7 +142,7 @@ class SampledCollective(AdaptiveCollective):
             return super()._ask(now_s)
         if self._is_asleep and self._census.concludes(now_s):
             self._is_asleep, self._invited_s = False, now_s
-            self.progress.joiner(now_s, counts=self._kept or self.ready)
+            self.progress.start_joining(now_s, counts=self._kept or self.ready)
         elif self.in_reserve and self._is_idle(now_s):
             self._is_asleep = True
         self._has_slept |= self._is_asleep

@@ -26,13 +26,7 @@ from murmura.protocols.pipeline.view import (
     Record,
     unpack_ids,
 )
-from murmura.protocols.schema import (
-    Natural,
-    Range,
-    Size,
-    encode,
-    encode_for_peers,
-)
+from murmura.protocols.schema import Natural, Range, Size, encode, encode_for_peers
 from murmura.protocols.untrusted import Tagged, decode_untrusted
 
 LEDGER_SERVICE: Final = "ledger"

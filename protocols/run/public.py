@@ -12,7 +12,7 @@ from murmura.protocols.contributions.report import Report
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RUN_BYTES_MAX
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.untrusted import decode_untrusted, decoder_of
 
 STATUS_SERVICE: Final = "status"
 RUN_SERVICE: Final = "run"
@@ -70,6 +70,4 @@ def public_status_untrusted(message: Any) -> PublicStatus:
     return decode_untrusted(DetailedStatus if detailed else PublicStatus, message)
 
 
-def run_reply_untrusted(message: Any) -> RunReply:
-    """Decode a run reply, without verifying the run's bytes. Raises RemoteProtocolError only."""
-    return decode_untrusted(RunReply, message)
+run_reply_untrusted = decoder_of(RunReply)

@@ -247,7 +247,7 @@ class Averager:
         self._gathering: Gathering | None = None
         self._nursery: trio.Nursery | None = None
         self._driver: Driver[AveragingEvent] = Driver(
-            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
+            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
         self.limits = Limits(body_bytes_max=5 * chunk_elements, tensors_max=2)
         """The size limit of a request or response: one chunk."""
@@ -399,10 +399,6 @@ class Averager:
         return replace(result, mean=mean)
 
     # --- events and effects ---
-
-    def _tick(self, now_s: float) -> None:
-        if now_s >= self.core.wake_at_s:
-            self._driver.feed(Tick(now_s))
 
     def _dispatch(self, event: AveragingEvent) -> None:
         for effect in self.core.handle(event):

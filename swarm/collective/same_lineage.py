@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
@@ -15,11 +15,10 @@ from murmura.protocols.collective.messages import (
     decode_message_untrusted,
     encode_message,
 )
+from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.info import MODE
-
-log = logging.getLogger(__name__)
 
 _TIMEOUT_S: Final = 3.0
 
@@ -45,14 +44,16 @@ async def same_lineage(
 
 
 async def _ask(caller: Caller, peer: PeerID, states: dict[PeerID, FragmentStatus]) -> None:
-    try:
-        answer = await caller.call(
-            peer, MODE, encode_message(StatusWanted()), deadline_s=_TIMEOUT_S
-        )
-        with caller.guard.blaming(peer):
-            status = decode_message_untrusted(answer.message)
-    except CALL_FAILURES as error:
-        log.debug("no lineage for a report of contributions: peer=%s reason=%s", peer, error)
-        return
-    if isinstance(status, PeerStatus) and status.fragments:
-        states[peer] = status.fragments[0]
+    with suppress(*CALL_FAILURES):
+        if fragments := await fragments_of(caller, peer, _TIMEOUT_S):
+            states[peer] = fragments[0]
+
+
+async def fragments_of(caller: Caller, peer: PeerID, timeout_s: float) -> Sequence[FragmentStatus]:
+    """Ask a member for its outer state's versions. Raises CALL_FAILURES."""
+    answer = await caller.call(peer, MODE, encode_message(StatusWanted()), deadline_s=timeout_s)
+    with caller.guard.blaming(peer):
+        status = decode_message_untrusted(answer.message)
+        if not isinstance(status, PeerStatus):
+            raise RemoteProtocolError(f"answered with a {type(status).__name__}")
+    return status.fragments

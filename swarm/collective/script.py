@@ -9,21 +9,16 @@ from typing import Final
 
 import trio
 
-from murmura.protocols.collective.messages import (
-    PeerStatus,
-    StatusWanted,
-    decode_message_untrusted,
-    encode_message,
-)
 from murmura.protocols.collective.planner import first_plan
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.ids import PeerID
 from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.assembly import parts_around
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.collective.peer import COLLECTIVE_SERVICE, CollectivePeer
+from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.collective.same_lineage import fragments_of
 from murmura.swarm.resources import Resources
 from murmura.swarm.script.attached import AttachedLearner
 from murmura.swarm.script.thread import GroupStatus
@@ -94,17 +89,10 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
 
     async def _wait_until_finished(self, caller: Caller, peer: PeerID) -> None:
         """Return when a peer has the final model, has left or does not respond."""
-        request, steps = encode_message(StatusWanted()), self._run.training.steps
         with suppress(*CALL_FAILURES):
             while peer in self._members():
-                answer = await caller.call(
-                    peer, COLLECTIVE_SERVICE, request, deadline_s=_STATUS_TIMEOUT_S
-                )
-                with caller.guard.blaming(peer):
-                    status = decode_message_untrusted(answer.message)
-                if not isinstance(status, PeerStatus) or any(
-                    fragment.version >= steps for fragment in status.fragments
-                ):
+                fragments = await fragments_of(caller, peer, _STATUS_TIMEOUT_S)
+                if any(fragment.version >= self._run.training.steps for fragment in fragments):
                     return
                 await trio.sleep(_POLL_S)
 

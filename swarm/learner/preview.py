@@ -10,11 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from torch import nn
 
-from murmura.protocols.run import (
-    HuggingFaceSpec,
-    RunSpec,
-    TurnsSpec,
-)
+from murmura.protocols.run import HuggingFaceSpec, RunSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.swarm.data.chat.render import render_prompt

@@ -14,7 +14,6 @@ from typing import Final, TypeAlias
 import trio
 from torch import Tensor
 
-from murmura.protocols.core import Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
@@ -219,7 +218,7 @@ class Restarting:
             now_s=trio.current_time(), new_epoch=new_epoch, gives_way=gives_way,
         )  # fmt: skip
         self._driver: Driver[Event] = Driver(
-            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
+            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
         self._send, self._writes = trio.open_memory_channel[_Write](math.inf)
         self._writing = trio.Lock()
@@ -273,10 +272,6 @@ class Restarting:
             if await self._write(self._kept):
                 return
             await trio.sleep(_AGAIN_S)
-
-    def _tick(self, now_s: float) -> None:
-        if now_s >= self.core.wake_at_s:
-            self._driver.feed(Tick(now_s))
 
     def _dispatch(self, event: Event) -> None:
         for effect in self.core.handle(event):

@@ -6,11 +6,11 @@ The request is empty. The files themselves are served by `state` as `start/<part
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.state_calls import PartName
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.untrusted import decoder_of
 from murmura.swarm.state.checkpoint import HexDigest
 from murmura.swarm.state.manifest import TENSORS_MAX, NamedSpec
 
@@ -37,6 +37,4 @@ class StartReply:
     files: Annotated[tuple[StartFile, ...], Size(0, FILES_MAX)]
 
 
-def start_reply_untrusted(data: Any) -> StartReply:
-    """Check and build a reply. Raises RemoteProtocolError only."""
-    return decode_untrusted(StartReply, data)
+start_reply_untrusted = decoder_of(StartReply)

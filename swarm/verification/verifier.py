@@ -16,7 +16,7 @@ from torch import Tensor
 
 from murmura.protocols.averaging.events import FetchMean, StartExchange
 from murmura.protocols.averaging.messages import Member
-from murmura.protocols.core import Blame, Received, Send, Tick
+from murmura.protocols.core import Blame, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.ids import PeerID, RunID
@@ -122,7 +122,7 @@ class Verifier:
         self._begun = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._driver: Driver[AuditEvent] = Driver(
-            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
+            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -133,10 +133,6 @@ class Verifier:
 
     def wire(self, limits: Limits) -> Mapping[str, Endpoint]:
         return {VERIFICATION_SERVICE: Endpoint(self.answer, lambda peer: limits)}
-
-    def _tick(self, now_s: float) -> None:
-        if now_s >= self.core.wake_at_s:
-            self._driver.feed(Tick(now_s))
 
     def _dispatch(self, event: AuditEvent) -> None:
         for effect in self.core.handle(event):

@@ -10,12 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
-import msgpack
 import trio
 from torch import Tensor
 
 from murmura.protocols.answers import Answers
-from murmura.protocols.divergence import HALTED, Divergence
+from murmura.protocols.divergence import HALTED
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
@@ -24,7 +23,7 @@ from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
 from murmura.swarm.answers.final import FinalScore, whole_run_seconds
-from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.calls.endpoints import HEADER_BYTES, Endpoint
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
@@ -53,7 +52,7 @@ from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
 from murmura.swarm.whole_model.own_data import adopt_own_data
-from murmura.swarm.whole_model.peer import RunBatch
+from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
 from murmura.swarm.whole_model.setup import initial_state, open_device
 
 log = logging.getLogger(__name__)
@@ -62,7 +61,6 @@ _FIRST_LOOK_S: Final = 3.0
 """The wait for other members' claims before a partition is claimed."""
 _LOOK_S: Final = 1.0
 _REGROUP_S: Final = 90.0
-_HEADER_BYTES: Final = 64 * 1024
 _LIST_BYTES: Final = 4 << 20
 """Limits a list of a checkpoint's tensors: about 100 bytes each, and three per parameter."""
 
@@ -76,22 +74,8 @@ class HasLearner(Protocol):
     def learner(self) -> LocalModel: ...
 
 
-class Peer(Protocol):
-    """What the mode needs of its `WholeModelPeer`."""
-
-    divergence: Divergence
-
-    @property
-    def finished(self) -> bool: ...
-    async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None: ...
-    def wire(self) -> dict[str, Endpoint]: ...
-    def contacts_found(self, peers: tuple[PeerID, ...]) -> None: ...
-    def drain(self) -> None: ...
-    async def on_model(self, fn: Callable[..., Any], *args: Any) -> Any: ...
-
-
 ModelT = TypeVar("ModelT", bound=HasLearner)
-PeerT = TypeVar("PeerT", bound=Peer)
+PeerT = TypeVar("PeerT", bound=WholeModelPeer[Any, Any])
 
 
 class WholeModelMode(Generic[ModelT, PeerT]):
@@ -202,7 +186,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     def limits(self) -> Limits:
         """Responses are statuses, manifests, chunks and, with `[start]`, lists of tensors."""
         return Limits(
-            header_bytes_max=_HEADER_BYTES if self._run.start is None else _LIST_BYTES,
+            header_bytes_max=HEADER_BYTES if self._run.start is None else _LIST_BYTES,
             body_bytes_max=MANIFEST_BYTES_MAX,
             tensors_max=self.TENSORS_MAX,
         )
@@ -482,8 +466,3 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     ) -> dict[str, Any]:
         form = ExportOptions.of(options)
         return await trio.to_thread.run_sync(write_export, path, self._run, model, form)
-
-
-def announce_alone(presence: Presence) -> None:
-    """Announce a peer whose data is not partitioned, such as a script's."""
-    presence.announce(bytes(msgpack.packb({"partition": 0})))

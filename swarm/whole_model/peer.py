@@ -19,12 +19,13 @@ from murmura.protocols.core import (
     LookForContacts,
     Received,
     Send,
-    Tick,
 )
+from murmura.protocols.divergence import Divergence
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.validation import Validation
 from murmura.swarm.calls import Answer, Incoming, WireTensor
+from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.driver import Driver
 from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
@@ -59,6 +60,7 @@ class WholeModelPeer(Generic[EventT, EffectT]):
     encode: Callable[[Any], Any]
     decode_untrusted: Callable[[Any], Any]
     core: Core[EventT, EffectT]
+    divergence: Divergence
 
     def __init__(
         self,
@@ -76,11 +78,18 @@ class WholeModelPeer(Generic[EventT, EffectT]):
         self._hooks = hooks
         self._evaluate_every = context.run.training.evaluate_every
         self._driver: Driver[Any] = Driver(
-            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s, tick=self._tick
+            handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
         )
         self._nursery: trio.Nursery | None = None
 
     # --- what a mode adds ---
+
+    @property
+    def finished(self) -> bool:
+        raise NotImplementedError
+
+    def wire(self) -> dict[str, Endpoint]:
+        raise NotImplementedError
 
     def _perform(self, effect: EffectT) -> None:
         """Execute an effect, with `_perform_common` for those of all cores."""
@@ -117,10 +126,6 @@ class WholeModelPeer(Generic[EventT, EffectT]):
     async def on_model(self, fn: Callable[..., Any], *args: Any) -> Any:
         """Call a function on the compute thread, between two jobs."""
         return await self._compute.run_own(fn, *args)
-
-    def _tick(self, now_s: float) -> None:
-        if now_s >= self.core.wake_at_s:
-            self._driver.feed(Tick(now_s))
 
     def _dispatch(self, event: EventT) -> None:
         for effect in self.core.handle(event):

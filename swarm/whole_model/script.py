@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
+import msgpack
 import trio
 
 from murmura.protocols.ids import PeerID
@@ -16,7 +17,7 @@ from murmura.swarm.script.attached import AttachedLearner
 from murmura.swarm.script.consistency import ConsistencyMonitor
 from murmura.swarm.script.fingerprints import FingerprintExchange
 from murmura.swarm.script.thread import ScriptThread
-from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode, announce_alone
+from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode
 
 _LAST_COMPARISON_S: Final = 1.0
 
@@ -82,7 +83,7 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """The script has already built the model."""
         if self._model is None:
-            announce_alone(self._presence)
+            self._presence.announce(bytes(msgpack.packb({"partition": 0})))
             self._model = self._model_of(self._attached)
         return True
 

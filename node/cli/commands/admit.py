@@ -15,13 +15,7 @@ from murmura.protocols.shown import shown
 @click.option("--remove", is_flag=True, help="Remove PEER from the allowlist.")
 @json_option
 @node_options
-def command(
-    *,
-    peer: str,
-    remove: bool,
-    as_json: bool,
-    node: ChosenNode,
-) -> None:
+def command(*, peer: str, remove: bool, as_json: bool, node: ChosenNode) -> None:
     """Add PEER to the run's allowlist.
 
     Without PEER, list the owner, the admitted peers ("guest") and those waiting for admission

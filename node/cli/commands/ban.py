@@ -16,14 +16,7 @@ from murmura.node.cli.options import ChosenNode, json_option, node_options, prin
 @click.option("--reason", default="", help="Reason to show in `murmura bans`.")
 @json_option
 @node_options
-def command(
-    *,
-    peer: str,
-    span: str | None,
-    reason: str,
-    as_json: bool,
-    node: ChosenNode,
-) -> None:
+def command(*, peer: str, span: str | None, reason: str, as_json: bool, node: ChosenNode) -> None:
     """Ban PEER: disconnect it and ignore its messages.
 
     The ban applies to this node only: other members still average with PEER. The run's owner

@@ -79,12 +79,7 @@ original_option = click.option(
 @also_option
 @json_option
 @node_options
-def list_command(
-    *,
-    folders: tuple[Path, ...],
-    as_json: bool,
-    node: ChosenNode,
-) -> None:
+def list_command(*, folders: tuple[Path, ...], as_json: bool, node: ChosenNode) -> None:
     """List the checkpoints of every run, newest first. Use `verify` to check their contents.
 
     In a collective run, the part `outer` is the shared model with its outer optimizer, `own` is
@@ -254,13 +249,7 @@ def export_command(
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 @node_options
-def delete_command(
-    *,
-    run: str,
-    yes: bool,
-    as_json: bool,
-    node: ChosenNode,
-) -> None:
+def delete_command(*, run: str, yes: bool, as_json: bool, node: ChosenNode) -> None:
     """Permanently delete this machine's checkpoints of RUN, given by name or by a prefix of its id.
 
     A downloaded model is deleted with the last run that uses it, even if exported adapters refer to it.

@@ -18,13 +18,7 @@ from murmura.protocols.shown import shown
 )
 @json_option
 @node_options
-def command(
-    *,
-    join: str | None,
-    listen: tuple[str, ...],
-    as_json: bool,
-    node: ChosenNode,
-) -> int:
+def command(*, join: str | None, listen: tuple[str, ...], as_json: bool, node: ChosenNode) -> int:
     """Diagnose problems that could keep a node from running on this machine.
 
     Checks directories, ports, disk space, memory for the run, versions, the clock, problems that the

@@ -34,13 +34,7 @@ _MARGIN_S = 10.0
 @click.option("--no-wait", is_flag=True, help="Return without waiting for the node to stop.")
 @json_option
 @node_options
-def command(
-    *,
-    deadline: float | None,
-    no_wait: bool,
-    as_json: bool,
-    node: ChosenNode,
-) -> int:
+def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: ChosenNode) -> int:
     """Stop the node gracefully: finish in-flight work, hand over its state and exit.
 
     `murmura stop` and `murmura drain` are the same command.

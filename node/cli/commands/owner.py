@@ -22,13 +22,7 @@ _FILE = click.Path(dir_okay=False, path_type=Path)
 @click.option("--restore", type=_FILE, help="Add the key from a backup to this machine.")
 @json_option
 @node_options
-def command(
-    *,
-    backup: Path | None,
-    restore: Path | None,
-    as_json: bool,
-    node: ChosenNode,
-) -> None:
+def command(*, backup: Path | None, restore: Path | None, as_json: bool, node: ChosenNode) -> None:
     """Print the public ID of this machine's owner key.
 
     The key signs amendments to the runs that you create. If you lose it, those runs keep training

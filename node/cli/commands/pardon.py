@@ -11,12 +11,7 @@ from murmura.node.cli.options import ChosenNode, json_option, node_options, prin
 @click.argument("peer")
 @json_option
 @node_options
-def command(
-    *,
-    peer: str,
-    as_json: bool,
-    node: ChosenNode,
-) -> None:
+def command(*, peer: str, as_json: bool, node: ChosenNode) -> None:
     """Unban PEER, and ignore any evidence against it for 30 days.
 
     `murmura unban` and `murmura pardon` are the same command.

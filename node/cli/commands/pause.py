@@ -43,13 +43,7 @@ def seconds_of(text: str) -> float:
 @click.option("--no-wait", is_flag=True, help="Return without waiting for the node to pause.")
 @json_option
 @node_options
-def command(
-    *,
-    span: str | None,
-    no_wait: bool,
-    as_json: bool,
-    node: ChosenNode,
-) -> int:
+def command(*, span: str | None, no_wait: bool, as_json: bool, node: ChosenNode) -> int:
     """Pause the node until `murmura resume`, freeing its memory and compute device.
 
     The node writes a checkpoint and hands over its state first, including any part of the model that no other node

@@ -13,12 +13,7 @@ from torch import Tensor
 
 from murmura.protocols.collective.ancestry import Ancestry
 from murmura.protocols.collective.fragments import Schedule, cut
-from murmura.protocols.collective.plan import (
-    OuterRates,
-    Plan,
-    from_bytes_untrusted,
-    to_bytes,
-)
+from murmura.protocols.collective.plan import OuterRates, Plan, from_bytes_untrusted, to_bytes
 from murmura.protocols.collective.rounds import FIRST_HASH, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.traits import PLUG_IN

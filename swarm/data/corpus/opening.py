@@ -10,13 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO, Final, cast
 
-from murmura.protocols.run import (
-    ExamplesSpec,
-    HuggingFaceSpec,
-    OwnDataSpec,
-    RunSpec,
-    TextSpec,
-)
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec, TextSpec
 from murmura.swarm.data.chat.render import UnsupportedError
 from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
 from murmura.swarm.data.corpus.origins import Origins

@@ -22,12 +22,7 @@ from murmura.swarm.data.chat.probes import TOOL_CALL
 from murmura.swarm.data.corpus.checking import Checker
 from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
 from murmura.swarm.data.corpus.goal import GoalGuess
-from murmura.swarm.data.corpus.split import (
-    Corpus,
-    choose_split,
-    split_store,
-    validation_share,
-)
+from murmura.swarm.data.corpus.split import Corpus, choose_split, split_store, validation_share
 from murmura.swarm.data.corpus.store import Store, StoreWriter
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Conversation, Record

@@ -19,7 +19,7 @@ CROWD = tuple(PeerID(b"new%d" % index) for index in range(20))
 def test_many_identities_do_not_outvote_those_who_are_known(known: int) -> None:
     veterans = {PeerID(b"old%d" % index) for index in range(known)}
     progress = PeerProgress(OWN, rng=random.Random(1), is_known=veterans.__contains__)
-    progress.joiner(0.0, counts=True)
+    progress.start_joining(0.0, counts=True)
     asked = [
         e.peer for e in progress.go_on(CHECK_S, (*CROWD, *veterans), ()) if isinstance(e, AskStatus)
     ]
