@@ -185,7 +185,7 @@ class VerifiedPeers:
                         self._events.append((member, Checked(0.0, place, index, outcome)))
                     case Found(evidence):
                         raw = encode_evidence(evidence)
-                        liar = examine_untrusted(raw, self._run.run_id, verify_signature).liar
+                        liar = examine_untrusted(raw, self._run.run_id, verify_signature).offender
                         self.banned.setdefault(liar, self.cheated.get(liar, 0))
 
     def _secret(self, member: Member) -> bytes:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.swarm.state.abandoned import ABANDONED
 from murmura.swarm.state.checkpoint import FOLDER, WHOLE
 
@@ -26,3 +29,11 @@ def checkpoint_bytes(run: Path) -> int:
 
 def tree_bytes(folder: Path) -> int:
     return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())
+
+
+def stored_spec(folder: Path, run_id: RunID) -> RunSpec | None:
+    """Return the original run in a run's directory; None if it is missing or damaged."""
+    try:
+        return run_from_canonical_bytes_untrusted((folder / "run.msgpack").read_bytes(), run_id)
+    except (OSError, RemoteProtocolError):
+        return None

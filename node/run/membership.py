@@ -21,6 +21,7 @@ from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import Paths, make_private_dir
 from murmura.node.modes import info_of
+from murmura.node.run.disk import stored_spec
 from murmura.node.run.file import known_here, read_run_file, warnings_about
 from murmura.node.run.file_places import with_model_folder
 from murmura.protocols.addresses import is_public
@@ -191,7 +192,7 @@ def resolve(
     folder = paths.run_dir(run_id)
     make_private_dir(folder)
     if spec is None:
-        spec = _kept_spec(folder, run_id)
+        spec = stored_spec(folder, run_id)
     else:
         write_atomically(folder / "run.msgpack", spec.canonical_bytes())
     addresses = (*(invite.addresses if invite else ()), *config.bootstrap)
@@ -246,14 +247,6 @@ def _key(folder: Path, invite: Invite | None, *, private: bool) -> bytes | None:
     key = secrets.token_bytes(RUN_KEY_BYTES)
     write_atomically(path, key)
     return key
-
-
-def _kept_spec(folder: Path, run_id: RunID) -> RunSpec | None:
-    """Return the run from an earlier start; a damaged copy is fetched again."""
-    try:
-        return run_from_canonical_bytes_untrusted((folder / "run.msgpack").read_bytes(), run_id)
-    except (OSError, RemoteProtocolError):
-        return None
 
 
 def kept_addresses(folder: Path) -> list[str]:

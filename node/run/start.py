@@ -11,9 +11,9 @@ import msgpack
 
 from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
-from murmura.protocols.errors import RemoteProtocolError
+from murmura.node.run.disk import stored_spec
 from murmura.protocols.ids import RunID
-from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.run import RunSpec
 from murmura.swarm.state.start import StartMissingError, checkpoints_for, whole_here
 
 
@@ -26,7 +26,7 @@ def start_lines(run: RunSpec, runs: Path) -> list[str]:
     if start is None or run.phase_id != run.run_id:
         return []
     lines = [f"starts from step {start.step} of run {start.run[:8]}"]
-    before = _run_here(runs / start.run, RunID.from_text(start.run))
+    before = stored_spec(runs / start.run, RunID.from_text(start.run))
     if before is None:
         lines.append("that run's settings are not available for comparison")
     else:
@@ -43,13 +43,6 @@ def start_lines(run: RunSpec, runs: Path) -> list[str]:
             f"start: {error}", "keep the model, optimizer and router of the source run"
         ) from error
     return [*lines, "the checkpoint is complete and compatible"]
-
-
-def _run_here(folder: Path, run_id: RunID) -> RunSpec | None:
-    try:
-        return run_from_canonical_bytes_untrusted((folder / "run.msgpack").read_bytes(), run_id)
-    except (OSError, RemoteProtocolError):
-        return None
 
 
 def _plain(run: RunSpec) -> Any:

@@ -168,49 +168,55 @@ class EvidenceService:
         proven = examine_untrusted(raw, self._run, verify_signature)
         if proven.proof in self._known or proven.proof in self._weighed:
             return False
-        voters = self._voters(proven.liar)
+        voters = self._voters(proven.offender)
         is_news = self._weigh(raw, proven)
         return is_news or not proven.voters <= voters
 
-    def _voters(self, liar: PeerID) -> frozenset[PeerID]:
+    def _voters(self, offender: PeerID) -> frozenset[PeerID]:
         """Return the voters against a peer across all evidence, as each proof may list only some."""
         known = (*self._known.values(), *self._weighed.values())
-        return frozenset().union(*(proven.voters for _, proven in known if proven.liar == liar))
+        return frozenset().union(
+            *(proven.voters for _, proven in known if proven.offender == offender)
+        )
 
     def _weigh(self, raw: bytes, proven: Proven) -> bool:
         """Ban the accused if enough peers back the proof; True if that is new to this node."""
         # A node that has found few members yet must not take those few for the whole run.
         judges = {*self.judges(), *filter(self.is_judge, proven.members)}
-        binds = proven.binds(judges, self._voters(proven.liar))
+        binds = proven.binds(judges, self._voters(proven.offender))
         if not binds or not self._has_room(proven):
             self._keep(self._weighed, raw, proven)
             return False
         self._weighed.pop(proven.proof, None)
         if self._adds_to_known(proven, judges):
             self._keep(self._known, raw, proven)
-        if proven.liar == self._host.peer_id:
+        if proven.offender == self._host.peer_id:
             problem = f"the others ban this node: there is evidence that it {proven.reason}"
             self._banning.problem = problem
             log.error("%s", problem)
             return False
         try:
-            return self._banning.ban(proven.liar, proven.reason, proof=proven.proof)
+            return self._banning.ban(proven.offender, proven.reason, proof=proven.proof)
         except NodeError as error:
             log.warning("cannot save a ban for the next start: %s", error)
             return True
 
     def _involves_judge(self, proven: Proven, judges: Collection[PeerID]) -> bool:
         """Tell whether a judge has signed it. Other evidence can be made in any quantity."""
-        signers = proven.voters or (proven.liar,)
+        signers = proven.voters or (proven.offender,)
         return any(peer in judges or self.is_judge(peer) for peer in signers)
 
     def _has_room(self, proven: Proven) -> bool:
-        matters = proven.liar == self._host.peer_id or self._involves_judge(proven, self.judges())
+        matters = proven.offender == self._host.peer_id or self._involves_judge(
+            proven, self.judges()
+        )
         return matters or len(self._banning.live()) < STRANGER_BANS_MAX
 
     def _adds_to_known(self, proven: Proven, judges: Collection[PeerID]) -> bool:
         """Tell whether a joining node needs it: one contradiction suffices, or each judge's vote once."""
-        known = [other.voters for _, other in self._known.values() if other.liar == proven.liar]
+        known = [
+            other.voters for _, other in self._known.values() if other.offender == proven.offender
+        ]
         if not all(known):
             return False
         return not proven.voters or bool(proven.voters.intersection(judges).difference(*known))

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.node.host.paths import KEPT_RUN
+from murmura.node.run.disk import stored_spec
 from murmura.node.run.file_places import with_model_folder
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
-from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.state.abandoned import abandoned_checkpoints
 from murmura.swarm.state.best_files import BestPart, read_history, scan_best
@@ -61,11 +61,8 @@ def _spec(folder: Path, run_id: RunID) -> RunSpec | None:
 
 
 def _original(folder: Path, run_id: RunID) -> RunSpec | None:
-    try:
-        raw = (folder / "run.msgpack").read_bytes()
-        return with_model_folder(run_from_canonical_bytes_untrusted(raw, run_id), "", folder)
-    except (OSError, RemoteProtocolError):
-        return None
+    run = stored_spec(folder, run_id)
+    return run and with_model_folder(run, "", folder)
 
 
 def amendments_of(folder: Path, run_id: RunID) -> Store | None:

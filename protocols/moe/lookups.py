@@ -29,7 +29,7 @@ class LookUps:
     def __init__(self, view: PrefixView) -> None:
         self._view = view
         self._hurried: deque[Prefix] = deque()
-        self._under_way: dict[Prefix, float] = {}
+        self._in_flight: dict[Prefix, float] = {}
         """Start time of each lookup in flight."""
         self._failed_s: dict[Prefix, float] = {}
         """Start time of the latest failed lookup, until a later one succeeds."""
@@ -47,14 +47,14 @@ class LookUps:
     def begin(self, now_s: float) -> Sequence[Prefix]:
         """Return the lookups to start now."""
         begun = []
-        for prefix in [p for p, at_s in self._under_way.items() if now_s - at_s >= LATE_S]:
-            del self._under_way[prefix]
+        for prefix in [p for p, at_s in self._in_flight.items() if now_s - at_s >= LATE_S]:
+            del self._in_flight[prefix]
         for prefix in [*self._hurried, *self._view.due(now_s)]:
-            if len(self._under_way) >= LOOKS_AT_ONCE:
+            if len(self._in_flight) >= LOOKS_AT_ONCE:
                 break
             failed_s = self._failed_s.get(prefix, -math.inf)
-            if prefix not in self._under_way and now_s - failed_s >= AGAIN_S:
-                self._under_way[prefix] = now_s
+            if prefix not in self._in_flight and now_s - failed_s >= AGAIN_S:
+                self._in_flight[prefix] = now_s
                 begun.append(prefix)
         started = {*begun}
         self._hurried = deque(prefix for prefix in self._hurried if prefix not in started)
@@ -78,8 +78,8 @@ class LookUps:
 
         Returns whether to report the view now: when no lookup is in flight, and every TOLD_S.
         """
-        if self._under_way.get(prefix, math.inf) <= asked_s:
-            del self._under_way[prefix]
+        if self._in_flight.get(prefix, math.inf) <= asked_s:
+            del self._in_flight[prefix]
         # Responses may be reordered: a late one must not hide the failure of a later lookup.
         failed_s = self._failed_s.get(prefix, -math.inf)
         if statements is None:
@@ -88,7 +88,7 @@ class LookUps:
             if asked_s >= failed_s:
                 self._failed_s.pop(prefix, None)
             self._view.learn(prefix, statements, asked_s=asked_s)
-        if self._under_way and now_s - self._told_s < TOLD_S:
+        if self._in_flight and now_s - self._told_s < TOLD_S:
             return False
         self._told_s = now_s
         return True

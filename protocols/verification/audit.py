@@ -51,10 +51,10 @@ from murmura.protocols.verification.evidence import (
     Contradiction,
     Judgement,
     Vote,
-    charge_matter,
-    verdict_matter,
+    charge_subject,
+    verdict_subject,
 )
-from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict, sum_matter
+from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict, sum_subject
 from murmura.protocols.verification.selection import draw_order, draw_pairs, next_in
 from murmura.protocols.verification.statements import SignedStatement, digest, is_signed, sign
 from murmura.protocols.verification.suspensions import Suspensions
@@ -110,7 +110,7 @@ class _Place:
     judges: frozenset[int] = field(init=False)
 
     def __post_init__(self) -> None:
-        self.judges = frozenset(range(len(self.agreed.members))) - self.agreed.newcomers
+        self.judges = frozenset(range(len(self.agreed.members))) - self.agreed.joiners
 
     @property
     def name(self) -> bytes:
@@ -239,7 +239,7 @@ class Audit:
         sums = {summed.member: summed.word for summed in place.reveal.sums}
         for summed in reveal.sums:
             if summed.member in sums:
-                peer, matter = members[summed.member], sum_matter(place.name)
+                peer, matter = members[summed.member], sum_subject(place.name)
                 ours = sums[summed.member]
                 compared = self._compare(members[sender], peer, matter, ours, summed.word)
                 if any(isinstance(effect, Found) for effect in compared):
@@ -289,7 +289,7 @@ class Audit:
             self._check_next(place, place.order)
             return
         pairs = draw_pairs(
-            place.order, silent, validators=self._validators, newcomers=place.agreed.newcomers
+            place.order, silent, validators=self._validators, joiners=place.agreed.joiners
         )
         if place.own in pairs:
             self._want_check(place, pairs[place.own])
@@ -341,7 +341,7 @@ class Audit:
 
     def _accuse(self, now_s: float, place: _Place, member: int, chunk: int) -> Effects:
         said = place.reveal.words[member].said
-        word = sign(self._signer, self._run, charge_matter(said), digest(chunk))
+        word = sign(self._signer, self._run, charge_subject(said), digest(chunk))
         accusation = Accusation(place.name, member, said, chunk, word.signature)
         self._case(now_s, place, member).accusations[place.own] = accusation
         return self._say(now_s, place, accusation)
@@ -349,7 +349,7 @@ class Audit:
     def _judge(self, now_s: float, place: _Place, member: int, *, guilty: bool) -> Effects:
         """Cast our verdict, and decide the case if that completes a majority."""
         said = place.reveal.words[member].said
-        word = sign(self._signer, self._run, verdict_matter(said), GUILTY if guilty else INNOCENT)
+        word = sign(self._signer, self._run, verdict_subject(said), GUILTY if guilty else INNOCENT)
         verdict = Verdict(place.name, member, said, guilty, word.signature)
         case = self._case(now_s, place, member)
         case.verdicts[place.own] = verdict
@@ -374,7 +374,7 @@ class Audit:
         if accusation.said != said:
             return []  # the accused signed two commitments; the reveals will prove it
         word = SignedStatement(digest(accusation.chunk), accusation.signature)
-        if not is_signed(word, members[sender], self._run, charge_matter(said), self._verify):
+        if not is_signed(word, members[sender], self._run, charge_subject(said), self._verify):
             return [Blame(members[sender], "sent an unsigned accusation")]
         case = self._case(now_s, place, accused)
         case.accusations.setdefault(sender, accusation)
@@ -397,7 +397,7 @@ class Audit:
         known = case.verdicts.get(sender)
         if known == verdict or verdict.said != said:
             return []
-        matter, word = verdict_matter(said), _word_of(verdict)
+        matter, word = verdict_subject(said), _word_of(verdict)
         if not is_signed(word, members[sender], self._run, matter, self._verify):
             return [Blame(members[sender], "sent an unsigned verdict")]
         if known is not None:

@@ -41,7 +41,7 @@ class MeanAgreed:
     """The secret that we committed to."""
     judges: int = 0
     """Known peers of the whole run that are past probation. A verdict needs a majority of them."""
-    newcomers: frozenset[int] = frozenset()
+    joiners: frozenset[int] = frozenset()
     """Members on probation. Identities are free, so these members neither check nor judge."""
     sums: tuple[Summed, ...] = ()
     """The signed partial sums, as we received them."""

@@ -19,6 +19,7 @@ from typing import Annotated, Final, TypeAlias
 import msgpack
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX, MemberIndex
+from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
@@ -85,11 +86,12 @@ _TAGS: Final[dict[str, type[Evidence]]] = {"contradiction": Contradiction, "judg
 _CODEC: Final = Tagged[Evidence]("evidence", _TAGS)
 
 
+@formerly(liar="offender")
 @dataclass(frozen=True, slots=True)
 class Proven:
     """The conclusion of verified evidence."""
 
-    liar: PeerID
+    offender: PeerID
     reason: str
     proof: bytes
     """Hash of the evidence."""
@@ -146,7 +148,7 @@ def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes)
     ):
         raise RemoteProtocolError("the accused has not signed that it was in this group")
     said = GUILTY if charge is None else INNOCENT
-    matter = verdict_matter(word.said)
+    matter = verdict_subject(word.said)
     for vote in found.votes:
         if not is_signed(
             SignedStatement(said, vote.signature), members[vote.member], run, matter, verify
@@ -158,16 +160,16 @@ def _judged(found: Judgement, run: RunID, verify: VerifySignature, proof: bytes)
         return Proven(members[found.accused], reason, proof, judges, frozenset(members))
     accuser = members[charge.accuser]
     accused_of = SignedStatement(charge.chunk, charge.signature)
-    if not is_signed(accused_of, accuser, run, charge_matter(word.said), verify):
+    if not is_signed(accused_of, accuser, run, charge_subject(word.said), verify):
         raise RemoteProtocolError("an accusation that its member has not signed")
     return Proven(accuser, "accused a peer falsely", proof, judges, frozenset(members))
 
 
-def verdict_matter(committed: bytes) -> bytes:
+def verdict_subject(committed: bytes) -> bytes:
     """Return the subject that judges sign for a verdict on this commitment (its `said`)."""
     return digest("verdict", committed)
 
 
-def charge_matter(committed: bytes) -> bytes:
+def charge_subject(committed: bytes) -> bytes:
     """Return the subject that a member signs to accuse the author of this commitment."""
     return digest("accusation", committed)

@@ -57,7 +57,7 @@ def place_of(round_id: bytes, exchange: int) -> bytes:
     return digest("commitment", round_id, exchange)
 
 
-def sum_matter(place: bytes) -> bytes:
+def sum_subject(place: bytes) -> bytes:
     """Return the subject under which a member signs its summed part, with the hash in `Result`."""
     return digest("sum", place)
 

@@ -23,15 +23,15 @@ def draw_pairs(
     silent: Collection[int],
     *,
     validators: int,
-    newcomers: Collection[int] = (),
+    joiners: Collection[int] = (),
 ) -> dict[int, int]:
     """Return validator -> target. No member checks itself; silent members and joiners check no one.
 
     Args:
       validators: for regular members. One is added per silent member, and one for one of the joiners.
     """
-    speaking = [index for index in order if index not in silent and index not in newcomers]
-    certain = [*[index for index in order if index in newcomers][:1], *sorted(silent)]
+    speaking = [index for index in order if index not in silent and index not in joiners]
+    certain = [*[index for index in order if index in joiners][:1], *sorted(silent)]
     targets = [*certain, *reversed(speaking)][: len(certain) + validators]
     return {
         validator: target

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Final
 from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.restart_events import Vote
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
+from murmura.swarm.state.files import sync_path
 from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
@@ -53,8 +53,4 @@ def write_vote(path: Path, run: RunID, kept: Kept) -> bool:
 def sync_file(path: Path) -> None:
     """Flush a file to disk, on a best-effort basis. Call it in a thread."""
     with suppress(OSError):
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_path(path)

@@ -43,7 +43,7 @@ from murmura.protocols.verification.messages import (
     encode_message,
     group_digest,
     place_of,
-    sum_matter,
+    sum_subject,
 )
 from murmura.protocols.verification.statements import SignedStatement, digest, is_signed, sign
 from murmura.swarm.averaging.commitments import NotCommittedError
@@ -311,7 +311,7 @@ class Verifier:
         return True
 
     def sign_sum(self, exchange: StartExchange, found: bytes) -> bytes:
-        matter = sum_matter(place_of(exchange.round_id, exchange.exchange))
+        matter = sum_subject(place_of(exchange.round_id, exchange.exchange))
         return sign(self._signer, self._run, matter, found).signature
 
     def take_sum(
@@ -321,7 +321,7 @@ class Verifier:
             place_of(exchange.round_id, exchange.exchange),
             SignedStatement(found, signature),
         )
-        if not is_signed(word, peer, self._run, sum_matter(place), self._verify):
+        if not is_signed(word, peer, self._run, sum_subject(place), self._verify):
             return False
         kept = self._kept.get(place)
         if kept is None:
@@ -333,7 +333,7 @@ class Verifier:
         if known is None:
             kept.sums.append(Summed(index, word))
         elif known.said != found:
-            self._proven(encode_evidence(Contradiction(peer, sum_matter(place), known, word)))
+            self._proven(encode_evidence(Contradiction(peer, sum_subject(place), known, word)))
         return True
 
     def agreed(self, round_id: bytes, exchange: int, mean: Tensor) -> None:
@@ -345,11 +345,11 @@ class Verifier:
             return
         kept.mean = mean
         committed = tuple(kept.committed[peer] for peer in kept.members)
-        newcomers = frozenset(index for index, weight in enumerate(kept.weights) if not weight)
+        joiners = frozenset(index for index, weight in enumerate(kept.weights) if not weight)
         self._driver.feed(
             MeanAgreed(
                 trio.current_time(), kept.members, committed, kept.secret,
-                judges=len(self._judges()), newcomers=newcomers, sums=tuple(kept.sums),
+                judges=len(self._judges()), joiners=joiners, sums=tuple(kept.sums),
                 young=self._young(), last=kept.last,
             )
         )  # fmt: skip

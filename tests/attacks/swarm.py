@@ -129,7 +129,7 @@ class Swarm:
 
     @property
     def liars_found(self) -> set[PeerID]:
-        return {proven.liar for node in self.nodes for proven in node.proven}
+        return {proven.offender for node in self.nodes for proven in node.proven}
 
     async def _live(
         self, seed: int, kind: Kind, *, task_status: Any = trio.TASK_STATUS_IGNORED
@@ -158,7 +158,7 @@ class Swarm:
                 found = examine_untrusted(raw, RUN.run_id, verify_signature)
                 if found.binds(judges()):
                     proven.append(found)
-                    self.ban(found.liar)
+                    self.ban(found.offender)
 
             def verifier(*arguments, **options):
                 """The founders are judges from the start, and may join a round with any work."""

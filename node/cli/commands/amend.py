@@ -203,9 +203,9 @@ def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> froz
         raise ConfigError(
             "an allowlist starts with the current members", "start the node with `murmura run`"
         )
-    if keeper := chain.original.security.owner:
+    if signer := chain.original.security.owner:
         guests = (peer["peer_id"] for peer in daemon("guests")["guests"])
-        return frozenset(map(PeerID.from_text, (keeper, *guests)))
+        return frozenset(map(PeerID.from_text, (signer, *guests)))
     connected = (PeerID.from_text(peer["peer_id"]) for peer in daemon("peers")["peers"])
     return frozenset((*connected, *map(check_address, kept_addresses(store.folder))))
 

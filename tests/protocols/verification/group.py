@@ -30,7 +30,7 @@ class Group:
         self.now_s = 0.0
         self.judges = count
         """Of the whole run."""
-        self.newcomers: frozenset[int] = frozenset()
+        self.joiners: frozenset[int] = frozenset()
         self.young = False
         self.last = False
         self.false: set[int] = set()
@@ -48,7 +48,7 @@ class Group:
 
     @property
     def liars(self) -> set[int]:
-        return {self.members.index(proven.liar) for proven in self.proven}
+        return {self.members.index(proven.offender) for proven in self.proven}
 
     def committed(self, member: int, round_: int, *, face: int = 0) -> Committed:
         commitment = Commitment(
@@ -72,7 +72,7 @@ class Group:
                 told,
                 secret,
                 self.judges,
-                self.newcomers,
+                self.joiners,
                 young=self.young,
                 last=self.last,
             )

@@ -9,7 +9,12 @@ import pytest
 from murmura.protocols.core import Received
 from murmura.protocols.verification.audit import KEPT_MAX, REVEAL_S
 from murmura.protocols.verification.events import Check
-from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
+from murmura.protocols.verification.evidence import (
+    GUILTY,
+    INNOCENT,
+    charge_subject,
+    verdict_subject,
+)
 from murmura.protocols.verification.messages import Accusation, Verdict
 from murmura.protocols.verification.selection import draw_order, draw_pairs
 from murmura.protocols.verification.statements import digest, sign
@@ -85,7 +90,7 @@ def test_who_has_recomputed_it_before_judges_without_doing_it_again() -> None:
     ((judge, check),) = group.checks
     accuser = next(who for who in range(4) if who not in (judge, check.member))
     committed = group.committed(check.member, 1)
-    word = sign(group.signers[accuser], RUN, charge_matter(committed.word.said), digest(0))
+    word = sign(group.signers[accuser], RUN, charge_subject(committed.word.said), digest(0))
     accusation = Accusation(check.place, check.member, committed.word.said, 0, word.signature)
     for listener in range(4):
         if listener != accuser:
@@ -111,14 +116,14 @@ def test_a_small_group_convicts_nobody_in_a_large_run() -> None:
 
 def test_newcomers_are_checked_and_judge_nobody_however_many_they_are() -> None:
     group = Group(9)
-    group.newcomers, group.judges = frozenset({1, 3, 4, 6, 8}), 4
+    group.joiners, group.judges = frozenset({1, 3, 4, 6, 8}), 4
     honest, group.false = group.outcome, {3}
-    group.outcome = lambda who, check: "wrong" if who in group.newcomers else honest(who, check)
+    group.outcome = lambda who, check: "wrong" if who in group.joiners else honest(who, check)
     for number in range(1, 60):
         group.exchange(number)
     assert group.liars == {3}
-    assert not group.newcomers.intersection(who for who, _ in group.checks)
-    assert group.newcomers <= {check.member for _, check in group.checks}
+    assert not group.joiners.intersection(who for who, _ in group.checks)
+    assert group.joiners <= {check.member for _, check in group.checks}
 
 
 def test_who_signs_two_commitments_is_found_at_once() -> None:
@@ -146,7 +151,7 @@ def test_who_signs_two_verdicts_is_proven_to_lie() -> None:
 
 def signed_verdict(group: Group, judge: int, accused: int, *, guilty: bool) -> Verdict:
     committed = group.committed(accused, 1)
-    matter = verdict_matter(committed.word.said)
+    matter = verdict_subject(committed.word.said)
     word = sign(group.signers[judge], RUN, matter, GUILTY if guilty else INNOCENT)
     place = committed.commitment.place
     return Verdict(place, accused, committed.word.said, guilty, word.signature)
@@ -203,7 +208,7 @@ def test_only_the_newest_exchanges_are_kept(rounds: int) -> None:
 
 def accuse(group: Group, accuser: int, accused: int, chunk: int) -> None:
     commitment = group.committed(accused, 1).commitment
-    word = sign(group.signers[accuser], RUN, charge_matter(commitment.said), digest(chunk))
+    word = sign(group.signers[accuser], RUN, charge_subject(commitment.said), digest(chunk))
     accusation = Accusation(commitment.place, accused, commitment.said, chunk, word.signature)
     for peer in group.members:
         if peer != group.members[accuser]:

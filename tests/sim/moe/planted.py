@@ -214,8 +214,8 @@ def _begin_all(self: LookUps, now_s: float) -> Any:
 
 def _late_blocks(self: LookUps, now_s: float) -> Any:
     """A look that is late holds up all others of its prefix."""
-    for prefix in self._under_way:
-        self._under_way[prefix] = now_s
+    for prefix in self._in_flight:
+        self._in_flight[prefix] = now_s
     return _begin(self, now_s)
 
 

@@ -54,7 +54,7 @@ class ProofHolds(checker.Checker):
         except RemoteProtocolError as error:
             raise self.broken(f"{peer.name}: {error.reason}") from error
         if isinstance(effect.evidence, Judgement):
-            judges = set(effect.evidence.members) - self.world.newcomers
+            judges = set(effect.evidence.members) - self.world.joiners
             if not proven.binds(judges):
                 raise self.broken(f"{peer.name}: {len(proven.voters)} of {len(judges)} have judged")
 

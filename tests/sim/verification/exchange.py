@@ -11,7 +11,7 @@ from murmura.protocols.verification.messages import (
     Committed,
     Summed,
     group_digest,
-    sum_matter,
+    sum_subject,
 )
 from murmura.protocols.verification.statements import SignedStatement, digest, sign
 
@@ -43,7 +43,7 @@ class Exchange:
     """They commit to one thing here, and to another there."""
     false: dict[PeerID, int] = field(default_factory=dict)
     """Whose work is not what it should be, and in which chunk."""
-    newcomers: frozenset[PeerID] = frozenset()
+    joiners: frozenset[PeerID] = frozenset()
     """Whose work is not used yet."""
     sums_twice: frozenset[PeerID] = frozenset()
     """They give one sum of their part here, and another there."""
@@ -62,12 +62,12 @@ class Exchange:
         return tuple(
             Summed(index, self._summed(peer, place, self._face(listener, peer in self.sums_twice)))
             for index, peer in enumerate(self.members)
-            if peer != listener and peer not in self.newcomers
+            if peer != listener and peer not in self.joiners
         )
 
     def _summed(self, peer: PeerID, place: bytes, face: int) -> SignedStatement:
         said = digest("sum", self.number, bytes(peer), face)
-        return sign(SimSigner(peer), RUN, sum_matter(place), said)
+        return sign(SimSigner(peer), RUN, sum_subject(place), said)
 
     def _face(self, listener: PeerID, is_false: bool) -> int:
         return self.members.index(listener) % 2 * is_false

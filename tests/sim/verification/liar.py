@@ -20,7 +20,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.verification.evidence import GUILTY, INNOCENT, charge_matter, verdict_matter
+from murmura.protocols.verification.evidence import (
+    GUILTY,
+    INNOCENT,
+    charge_subject,
+    verdict_subject,
+)
 from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Verdict
 from murmura.protocols.verification.statements import SignedStatement, digest, sign
 from tests.sim.verification.exchange import CHUNKS, RUN, Exchange, SimSigner
@@ -39,7 +44,7 @@ PROVABLE: Final = frozenset({FALSE_WORK, COMMITS_TWICE, SUMS_TWICE})
 def contradiction_of(verdict: Verdict, peer: PeerID) -> Verdict:
     """Return the opposite, signed as well."""
     said = INNOCENT if verdict.guilty else GUILTY
-    word = sign(SimSigner(peer), RUN, verdict_matter(verdict.said), said)
+    word = sign(SimSigner(peer), RUN, verdict_subject(verdict.said), said)
     return Verdict(verdict.place, verdict.accused, verdict.said, not verdict.guilty, word.signature)
 
 
@@ -47,7 +52,7 @@ def decoy(exchange: Exchange, accuser: PeerID, friend: PeerID) -> Accusation:
     """Return an accusation that names a correct chunk of false work."""
     member, chunk = exchange.members.index(friend), (exchange.false[friend] + 1) % CHUNKS
     commitment = exchange.told(accuser)[member].commitment
-    word = sign(SimSigner(accuser), RUN, charge_matter(commitment.said), digest(chunk))
+    word = sign(SimSigner(accuser), RUN, charge_subject(commitment.said), digest(chunk))
     return Accusation(commitment.place, member, commitment.said, chunk, word.signature)
 
 

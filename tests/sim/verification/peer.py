@@ -61,8 +61,8 @@ class AuditingPeer(SimPeer):
         """The mean of an exchange that we were in counts."""
         told = exchange.told(self.peer_id)
         self.exchanges[told[0].commitment.place] = exchange
-        newcomers = frozenset(
-            index for index, peer in enumerate(exchange.members) if peer in exchange.newcomers
+        joiners = frozenset(
+            index for index, peer in enumerate(exchange.members) if peer in exchange.joiners
         )
         secret = exchange.secret(self.peer_id)
         self.drive(
@@ -72,7 +72,7 @@ class AuditingPeer(SimPeer):
                 exchange.members,
                 told,
                 secret,
-                newcomers=newcomers,
+                joiners=joiners,
                 sums=exchange.sums(self.peer_id),
                 young=exchange.number <= _YOUNG,
                 last=exchange.last,

@@ -156,10 +156,10 @@ def _all_judge(self: Any) -> None:
     self.judges = frozenset(range(len(self.agreed.members)))
 
 
-def _spare_newcomers(*args: Any, newcomers: Any, **named: Any) -> dict[int, int]:
+def _spare_newcomers(*args: Any, joiners: Any, **named: Any) -> dict[int, int]:
     """Nobody looks at the work of a newcomer."""
-    pairs = draw_pairs(*args, newcomers=newcomers, **named)
-    return {validator: target for validator, target in pairs.items() if target not in newcomers}
+    pairs = draw_pairs(*args, joiners=joiners, **named)
+    return {validator: target for validator, target in pairs.items() if target not in joiners}
 
 
 def _check_one_chunk(*args: Any, whole: bool) -> Check:

@@ -67,16 +67,16 @@ class VerificationWorld(World[AuditingPeer]):
         self.liars.add(STRANGER)
         chosen = source(seed, "who lies")
         new = list(self.peers.values())[peer_count:]
-        self.newcomers = frozenset(peer.peer_id for peer in new)
+        self.joiners = frozenset(peer.peer_id for peer in new)
         count = min(faults.liars, (peer_count - 1) // 2)
         for peer in [*chosen.sample(list(self.peers.values())[:peer_count], count), *new]:
             peer.lies = frozenset(chosen.sample(LIES, chosen.randint(1, 3)))
             self.liars.add(peer.peer_id)
         summing = source(seed, "who sums twice")
         for peer in self.peers.values():
-            if peer.lies and peer.peer_id not in self.newcomers and summing.random() < _SUMS_SHARE:
+            if peer.lies and peer.peer_id not in self.joiners and summing.random() < _SUMS_SHARE:
                 peer.lies |= {SUMS_TWICE}
-        lying = [p for p in self.peers.values() if p.lies and p.peer_id not in self.newcomers]
+        lying = [p for p in self.peers.values() if p.lies and p.peer_id not in self.joiners]
         if faults.withholding and lying:
             lying[0].lies = frozenset({FALSE_WORK, WITHHOLDS})
         if faults.decoys and lying:
@@ -133,7 +133,7 @@ class VerificationWorld(World[AuditingPeer]):
                 for peer in peers
                 if FALSE_WORK in peer.lies and chance.random() < _FALSE_SHARE
             },
-            self.newcomers,
+            self.joiners,
             frozenset(peer.peer_id for peer in peers if SUMS_TWICE in peer.lies),
             last=self._ends.random() < self._last_rounds,
         )
@@ -152,7 +152,7 @@ class VerificationWorld(World[AuditingPeer]):
         return [peer for peer in peers if peer not in refused]
 
     def _can_judge(self, peers: Sequence[AuditingPeer]) -> bool:
-        judges = [peer.peer_id for peer in peers if peer.peer_id not in self.newcomers]
+        judges = [peer.peer_id for peer in peers if peer.peer_id not in self.joiners]
         return len(judges) >= 3 and 2 * len(self.liars.intersection(judges)) < len(judges)
 
     # --- evidence ---
@@ -161,8 +161,8 @@ class VerificationWorld(World[AuditingPeer]):
         """Look at it as somebody who knows nothing but whose verdicts count, and tell everybody."""
         proven = examine_untrusted(encode_evidence(evidence), RUN, verify)
         for peer in self.peers.values():
-            self.watch.see(peer, Banned(proven.liar, proven.reason))
-            self.clock.after(_SPREAD_S, self._ban, peer, proven.liar)
+            self.watch.see(peer, Banned(proven.offender, proven.reason))
+            self.clock.after(_SPREAD_S, self._ban, peer, proven.offender)
 
     def _ban(self, peer: AuditingPeer, liar: PeerID) -> None:
         peer.banned.add(liar)

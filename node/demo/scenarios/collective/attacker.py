@@ -41,7 +41,7 @@ HABITS: Final[dict[str, Callable[[Tensor], Tensor]]] = {
 }
 
 
-def lie(habit: str) -> None:
+def cheat(habit: str) -> None:
     """Make this process submit updates falsified by the given behaviour."""
     honest = Replica.outer_gradient
 
@@ -52,5 +52,5 @@ def lie(habit: str) -> None:
 
 
 if __name__ == "__main__":
-    lie(sys.argv.pop(1))
+    cheat(sys.argv.pop(1))
     main()

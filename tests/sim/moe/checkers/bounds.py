@@ -42,7 +42,7 @@ class Bounded(Checker):
         prefixes = sum(1 for grid in world.grids for uid in grid.uids() for _ in uid.prefixes)
         nodes = len(world.peers)
         self._check(peer, "prefixes known", len(peer.view._known), prefixes)
-        self._check(peer, "looks under way", len(peer.looks._under_way), LOOKS_AT_ONCE)
+        self._check(peer, "looks under way", len(peer.looks._in_flight), LOOKS_AT_ONCE)
         self._check(peer, "looks asked for", len(peer.looks._hurried), prefixes)
         self._check(peer, "snapshots kept", len(peer.kept), len(world.uids))
         self._check(peer, "snapshots offered", len(peer.store.offers), len(world.uids))
