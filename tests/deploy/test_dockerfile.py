@@ -14,7 +14,7 @@ import pytest
 
 from murmura.node.host.config import KEYS, env_name
 from tests.patience import PATIENCE_S
-from tests.test_layering import ROOMS
+from tests.test_layering import PACKAGES
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 DOCKERFILE: Final = ROOT / "deploy" / "Dockerfile"
@@ -33,7 +33,7 @@ def _copied() -> set[str]:
 
 
 def test_all_rooms_are_copied_and_all_that_is_copied_is_there() -> None:
-    assert set(ROOMS) <= _copied()
+    assert set(PACKAGES) <= _copied()
     for name in _copied():
         assert (ROOT / name).exists(), name
 

@@ -97,7 +97,7 @@ def test_compression_is_not_taken_for_an_attack(run, tmp_path):
         small_run(tmp_path, method=run.table.method), ATTACKS["scaled"], honest=8, malicious=0
     )
     assert not named
-    assert not any(node.peer.screening.rejected for node in nodes)
+    assert not any(node.peer.defence.rejected for node in nodes)
 
 
 @first_order
