@@ -68,8 +68,9 @@ def steps(monkeypatch):
     )
 
     async def recorded(peer, wanted):
-        steps.positions[peer._context.me] += wanted.work.positions
-        await trio.sleep(steps.pause_s(wanted.step))
+        if wanted.work:  # the run has a recipe
+            steps.positions[peer._context.me] += wanted.work.positions
+            await trio.sleep(steps.pause_s(wanted.step))
         await train(peer, wanted)
 
     monkeypatch.setattr(CollectivePeer, "_train", recorded)
