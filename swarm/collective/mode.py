@@ -82,7 +82,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
 
     async def _open_model(self, learner: Learner, resources: Resources) -> Replica:
         context, compute = self._context, resources.compute
-        self._parts = parts = await compute.run_own(
+        parts = await compute.run_own(
             choose_parts, learner, self._run, context.me, context.folder, compute.spare_bytes
         )
         replica = parts.replica
@@ -97,7 +97,11 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             await self._resume_own(replica, resources)
         if self._run.continues:
             replica.histories = [fitted(history, self._run) for history in replica.histories]
+        self._parts = parts
         return replica
+
+    def _release_model(self) -> None:
+        self._model = self._learner = self._parts = None
 
     async def _resume_own(self, replica: Replica, resources: Resources) -> None:
         """Load the local model that belongs to the loaded outer state, if there is one."""
@@ -158,7 +162,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         return frozenset(filter(self.is_judge, (self._context.me, *self._claims)))
 
     def is_judge(self, peer: PeerID) -> bool:
-        return bool(self._model and self._parts and self._parts.is_judge(peer))
+        return self._parts is not None and self._parts.is_judge(peer)
 
     # --- checkpoints ---
 

@@ -35,7 +35,7 @@ from murmura.swarm.collective.lineage import LINEAGE_SERVICE
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.collective.rounds import Mean, Round
+from murmura.swarm.collective.replica.rounds import Mean, Round
 from murmura.swarm.collective.state_sync import StateSync
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.hosting.errors import NonFiniteError
@@ -229,8 +229,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         if self.sync.replay and mean.chunks:
             await self.sync.replay.record(fragment, history, wanted.rates, mean.shards, mean.chunks)
         if fragment == 0:
-            samples = self.workload.accepted_samples(mean.weights, mean.notes)
-            self._context.contributions.accept(wanted.version, samples)
+            self._context.contributions.accept(wanted.version, self.workload.accepted_samples(mean))
         del mean, step  # the next local step need not share the memory with the mean
         self._driver.feed(events.MeanApplied(trio.current_time(), fragment, finite=True))
         if fragment == 0:

@@ -140,6 +140,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         """Wrap a new learner, and load its stored state. Raises StartMisfitError."""
         raise NotImplementedError
 
+    def _release_model(self) -> None:
+        self._model = self._learner = None
+
     def _open_peer(self, resources: Resources, model: ModelT, *, founds: bool) -> PeerT:
         raise NotImplementedError
 
@@ -268,7 +271,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         except Exception as error:
             if not await self._stop_if_out_of_memory(error, "loading the model"):
                 raise
-            self._model = self._learner = None
+            self._release_model()
             return False
         return True
 

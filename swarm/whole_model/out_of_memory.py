@@ -34,5 +34,5 @@ def memory_problem(error: Exception, activity: str) -> str | None:
     else:
         return None
     problem = f"the {where} ran out of memory while {activity}. {advice}. {_SMALLER_RUN}"
-    log.error("not training: %s (%r)", problem, error)
+    log.error("not training: %s (%s)", problem, repr(error))  # its traceback holds the model
     return problem

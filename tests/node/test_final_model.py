@@ -2,8 +2,10 @@
 
 import dataclasses
 import functools
+import gc
 import json
 import math
+import weakref
 
 import pytest
 import torch
@@ -14,6 +16,7 @@ from murmura.node.assembly.status import unhealthy_reasons
 from murmura.node.cli.entry import run as cli
 from murmura.node.run import checkpoints
 from murmura.protocols.ids import RunID
+from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.state.checkpoint import scan
 from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
@@ -264,4 +267,29 @@ def test_a_node_that_runs_out_of_memory_says_so_and_does_not_restart(
         assert f"ran out of memory while {activity}" in status["data_problem"]
 
     monkeypatch.setattr(Learner, failing, fail)
+    play(tmp_path, script)
+
+
+@pytest.mark.parametrize("failing", [(CollectiveMode, "_resume"), (Learner, "evaluate")])
+def test_a_model_that_does_not_fit_is_released(tmp_path, monkeypatch, failing):
+    write_run(tmp_path, "collective")
+    built, build = [], CollectiveMode._build_learner
+
+    def fail(*args, **options):
+        raise MemoryError
+
+    def recorded(*args):
+        built.append(weakref.ref(learner := build(*args)))
+        return learner
+
+    def is_released(status):
+        gc.collect()
+        return status["data_problem"] and built[0]() is None
+
+    async def script(world):
+        _, service = await start(world, "one")
+        await until(service, is_released)
+
+    monkeypatch.setattr(CollectiveMode, "_build_learner", recorded)
+    monkeypatch.setattr(*failing, fail)
     play(tmp_path, script)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import trio
@@ -17,6 +17,7 @@ from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import Progress, RunContext
 
@@ -51,9 +52,7 @@ class Workload(ABC):
         """Return the function that bounds what a member of this round says of its work."""
 
     @abstractmethod
-    def accepted_samples(
-        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
-    ) -> dict[PeerID, float]:
+    def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
         """Return the samples that each member of an applied round is credited with."""
 
     def stepped(self, trained: TrainedBatch, seconds: float) -> Trained:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -16,6 +16,7 @@ from murmura.protocols.collective.fragments import Schedule
 from murmura.protocols.collective.plan import Report, report_of, to_bytes
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.quota import Quota
+from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.learner.model import TrainedBatch
 
@@ -39,10 +40,8 @@ class FixedWorkload(Workload):
     def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
         return functools.partial(claims.by_steps, self._steps_in(wanted))
 
-    def accepted_samples(
-        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
-    ) -> dict[PeerID, float]:
-        return {peer: steps * self._run.training.batch for peer, steps in weights.items()}
+    def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
+        return {peer: steps * self._run.training.batch for peer, steps in mean.weights.items()}
 
     def _steps_in(self, wanted: BeginRound) -> int:
         since = max(self.core.fragments[wanted.fragment].version, self._run.first_step)
@@ -64,8 +63,7 @@ class QuotaWorkload(FixedWorkload):
     def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
         return functools.partial(claims.by_quota, self._steps_in(wanted), self._run.training.batch)
 
-    def accepted_samples(
-        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
-    ) -> dict[PeerID, float]:
+    def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
         """The ledger caps what members report."""
-        return {peer: report_of(note).samples for peer, note in zip(weights, notes, strict=True)}
+        notes = zip(mean.weights, mean.notes, strict=True)
+        return {peer: report_of(note).samples for peer, note in notes}

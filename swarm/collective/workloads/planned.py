@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -26,6 +26,7 @@ from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.learner.model import TrainedBatch
@@ -152,10 +153,8 @@ class PlannedWorkload(Workload):
     def claim_bound(self, wanted: BeginRound) -> Callable[[Member], claims.Claim]:
         return functools.partial(claims.by_plan, self.core.plan)
 
-    def accepted_samples(
-        self, weights: Mapping[PeerID, float], notes: Sequence[bytes]
-    ) -> dict[PeerID, float]:
-        return accepted_samples(self.core.plan, weights)
+    def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
+        return accepted_samples(self.core.plan, mean.weights)
 
     def _evaluates_between(self, before: Plan, plan: Plan) -> bool:
         """A group evaluates after the same round, so that its members do not wait for each other.
@@ -167,9 +166,10 @@ class PlannedWorkload(Workload):
         return bool(interval) and (has_grown or plan.done // interval > before.done // interval)
 
     def is_evaluation_due(self) -> bool:
-        return self._group_evaluates if self._is_shared else super().is_evaluation_due()
+        due = self._group_evaluates if self._is_shared else super().is_evaluation_due()
+        self._group_evaluates &= not due
+        return due
 
     def evaluated(self, seconds: float) -> None:
-        self._group_evaluates = False
         self._throughput.evaluated(seconds)
         self.core.allow_delay(seconds + SAMPLE_SECONDS_MAX)
