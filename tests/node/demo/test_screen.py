@@ -82,3 +82,14 @@ def test_lines_come_again_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(screen, "LINE_EVERY_S", 0.0)
     plain.show(SCENE, VIEW)
     assert len(out.getvalue().splitlines()) == 2
+
+
+def test_a_node_that_has_a_step_but_no_stages_yet_has_no_replicas() -> None:
+    def cluster(*stages):
+        node = PipelineSnapshot(
+            name="n1", role="r", fate="up", state="serving", step=0, members_by_stage=stages
+        )
+        return PipelineCluster((node,))
+
+    assert cluster().fewest_replicas == PipelineCluster(()).fewest_replicas == 0
+    assert cluster(3, 2).fewest_replicas == 2

@@ -55,6 +55,11 @@ class PipelineCluster(Cluster[PipelineSnapshot]):
     def hosting(self) -> list[PipelineSnapshot]:
         return [snapshot for snapshot in self.snapshots if snapshot.hosting]
 
+    @property
+    def fewest_replicas(self) -> int:
+        """The size of the smallest stage, or 0 until a node has reported the stages."""
+        return min(self.latest.members_by_stage, default=0) if self.latest else 0
+
 
 def view(steps: int) -> View[PipelineCluster]:
     """Return the view for a pipeline run of this many steps."""

@@ -164,7 +164,7 @@ def _start(watch: Watch[PipelineCluster], plan: Plan) -> Mapping[str, tuple[str,
     listen = ("--listen", f"/ip4/127.0.0.1/tcp/{_free_port()}")
     invite = start_nodes(watch, plan.run_file, NODES, *listen, role="hosts, trains")
     watch.until(
-        lambda cluster: cluster.latest and min(cluster.latest.members_by_stage) >= REPLICAS,
+        lambda cluster: cluster.fewest_replicas >= REPLICAS,
         what=f"{REPLICAS} replicas of every stage",
         still_s=START_STILL_S,
     )

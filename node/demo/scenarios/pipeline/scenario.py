@@ -114,7 +114,7 @@ def _start(watch: Watch[PipelineCluster], plan: Plan, *, plant: str) -> int:
         watch.start(f"n{count}", "--join", invite, role="counts one twice", command=PLANTED)
     watch.start(_TRAINER, "--join", invite, "--no-host", role="trains only")
     watch.until(
-        lambda cluster: cluster.latest and min(cluster.latest.members_by_stage) >= REPLICAS,
+        lambda cluster: cluster.fewest_replicas >= REPLICAS,
         what=f"{REPLICAS} replicas of every stage",
         still_s=START_STILL_S,
     )
