@@ -155,7 +155,10 @@ def work_keys(data: Mapping[str, Any], batch: int, length: str, steps: int, take
 def recipe_key(data: Mapping[str, Any], recipe: str) -> str:
     if data.get("kind") != "examples":
         return "local_steps = 30      # steps between averaging rounds"
-    return f'recipe = "{recipe}"   # local batches, round length and outer rates adapt to the nodes'
+    return (
+        f'recipe = "{recipe}"   # local batches, round length and outer rates adapt to the nodes\n'
+        "spot_checks = true       # a much faster node gets its full share once its work is verified"
+    )
 
 
 def averaging_keys(parameters: float) -> str:

@@ -30,6 +30,7 @@ from murmura.protocols.collective.events import (
     CollectiveEvent,
     DropMean,
     Job,
+    MeanApplied,
     MeanArrived,
     RolledBack,
     StepWork,
@@ -57,6 +58,7 @@ from murmura.protocols.collective.progress import Taken
 from murmura.protocols.collective.recipe import Budget
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.spot_checks import SpotCheck, Verifier
 from murmura.protocols.collective.workload import Workload
 from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID
@@ -96,6 +98,8 @@ class AdaptiveCollective(Collective):
         self._now_s = self._begun_s = 0.0
         self._outcome: tuple[OuterRates, Plan] | None = None
         """The outer rates and next plan of the mean that has arrived."""
+        self._verifier = Verifier(self._name, budget, self._rng)
+        self._check: SpotCheck | None = None
         self._heard: dict[PeerID, RoundBegins] = {}
         self._joining: dict[PeerID, tuple[bytes, float]] = {}
         """The lineage hash of each joining peer, and when it was announced."""
@@ -158,7 +162,7 @@ class AdaptiveCollective(Collective):
         # Waiting for one member pays until the others could have done its share themselves.
         floor_s = max(spec.gather_floor_s, 2 * plan.step_s, plan.round_s / max(2, len(peers)))
         floor_s = min(floor_s, max(spec.gather_ceiling_s, self._own_step_s * 2))
-        floor_s += self._grace_s + self._last_round_lead_s
+        floor_s += self._grace_s + self._verifier.delay_s + self._last_round_lead_s
         return Gathering(peers, floor_s, _CEILING_FLOORS * floor_s)
 
     @property
@@ -244,6 +248,8 @@ class AdaptiveCollective(Collective):
             self.workload.timed_step(event.samples, event.gradient_s, event.overhead_s)
         elif isinstance(event, RolledBack):
             self.workload.rolled_back(in_transit=self._fragment.round != "none")
+        elif isinstance(event, MeanApplied) and self._check:
+            self._verifier.checked(self._check, event.wins)
         effects, lineage_hash = super().handle(event), self._fragment.lineage_hash
         asks = any(isinstance(effect, AskStatus) for effect in effects)
         is_joining = not self.ready or self.is_outside or self.progress.is_behind
@@ -323,7 +329,12 @@ class AdaptiveCollective(Collective):
             return [DropMean(0)]
         if len(event.group) > 1:
             self.workload.timed_round(event.now_s - self._begun_s)
-        reports = dict(zip(map(member_name, event.group), map(report_of, event.notes), strict=True))
+        reports = {
+            member_name(peer): report_of(note, spot_checks=self._spec.spot_checks)
+            for peer, note in zip(event.group, event.notes, strict=True)
+        }
+        if self._spec.spot_checks:
+            self._check = self._verifier.choose(self.plan, reports)
         self._outcome = next_plan(self.budget, self.plan, event.version, reports)
         return ()
 
@@ -399,7 +410,9 @@ class AdaptiveCollective(Collective):
         assert self._outcome is not None
         rates, plan = self._outcome
         overlapped = self._fragment.trained > self._fragment.submitted
-        return replace(super()._apply(index), overlapped=overlapped, rates=rates, plan=plan)
+        return replace(
+            super()._apply(index), overlapped=overlapped, rates=rates, plan=plan, check=self._check
+        )
 
     def _train_or_average(self, now_s: float) -> Job | None:
         if self._is_over:
@@ -479,5 +492,5 @@ class AdaptiveCollective(Collective):
             begun,
             weight=min(report.samples, self._spec.averaging.weight_max) or _EMPTY_WEIGHT,
             alone=begun.alone or not peers or self._misses - self.rejected_in_row >= _RETRIES,
-            note=to_bytes(report),
+            note=to_bytes(replace(report, confirmed=self._verifier.confirmed(self.plan))),
         )

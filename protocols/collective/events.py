@@ -7,6 +7,7 @@ from typing import Final, Literal, TypeAlias
 
 from murmura.protocols.collective.messages import PeerStatus, Stance
 from murmura.protocols.collective.plan import OuterRates, Plan
+from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import (
     Blame,
     ContactsFound,
@@ -83,6 +84,8 @@ class MeanApplied:
     now_s: float
     fragment: int
     finite: bool
+    wins: tuple[bool, ...] = ()
+    """The outcomes of the pairs of `ApplyMean.check` that were tested."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,6 +252,8 @@ class ApplyMean:
     rates: OuterRates | None = None
     plan: Plan | None = None
     """In an adaptive run: the rates of this outer step, and the plan of the next round."""
+    check: SpotCheck | None = None
+    """To be run on the mean first."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import hashlib
 from dataclasses import dataclass
-from typing import Annotated, Final, TypeAlias, TypeVar
+from typing import Annotated, ClassVar, Final, TypeAlias, TypeVar
 
 import msgpack
 
@@ -16,7 +16,7 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Range, Size, encode
+from murmura.protocols.schema import Range, Size, encode_for_peers
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.protocols.verification.probation import NAME_BYTES
 
@@ -25,6 +25,9 @@ SECONDS_MAX: Final = 1e6
 STRETCH_MAX: Final = 64
 TRIAL_ROUNDS: Final = 2
 """A new member has measured its steps and its link after this many rounds."""
+BOOST_MAX: Final = 1024.0
+CONFIRMED_MAX: Final = 8
+"""As many names as fit into a note, beside the rest of a report."""
 Seconds: TypeAlias = Annotated[float, Range(0.0, SECONDS_MAX)]
 Count: TypeAlias = Annotated[int, Range(0, 1 << 56)]
 Name: TypeAlias = Annotated[bytes, Size(NAME_BYTES, NAME_BYTES)]
@@ -40,6 +43,8 @@ def member_name(peer: PeerID) -> bytes:
 class Report:
     """What a peer states when it joins a round. Times are 0 until they have been measured."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("confirmed",)
+
     samples: Count = 0
     """The work in its outer gradient."""
     backlog: Count = 0
@@ -53,11 +58,15 @@ class Report:
     """The shortest such time in any group. It is long only if the peer's own link is slow."""
     joining: bool = False
     """Some peer is still downloading the state."""
+    confirmed: Annotated[tuple[Name, ...], Size(0, CONFIRMED_MAX)] = ()
+    """The members that have passed its spot checks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Share:
     """One member's part of a round."""
+
+    ADDED: ClassVar[tuple[str, ...]] = ("boost",)
 
     name: Name
     batch: Annotated[int, Range(1, 1 << 24)]
@@ -71,6 +80,8 @@ class Share:
     """The measured cost that the plan accepts."""
     age: Annotated[int, Range(0, TRIAL_ROUNDS)] = 0
     """Its earlier rounds as a member, counted up to `TRIAL_ROUNDS`."""
+    boost: Annotated[float, Range(1.0, BOOST_MAX)] = 1.0
+    """The factor by which spot checks have raised its accepted speed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +124,7 @@ T = TypeVar("T", Plan, Report)
 
 
 def to_bytes(value: Plan | Report) -> bytes:
-    return bytes(msgpack.packb(encode(value)))
+    return bytes(msgpack.packb(encode_for_peers(value)))
 
 
 def from_bytes_untrusted(shape: type[T], raw: bytes) -> T:
@@ -121,9 +132,14 @@ def from_bytes_untrusted(shape: type[T], raw: bytes) -> T:
     return decode_untrusted(shape, unpack_untrusted(raw))
 
 
-def report_of(note: bytes) -> Report:
-    """A malformed report counts as empty at every member. Its relay may be the one to blame."""
+def report_of(note: bytes, *, spot_checks: bool = True) -> Report:
+    """A malformed report counts as empty at every member. Its relay may be the one to blame.
+
+    A run without spot checks may have earlier releases, for which `confirmed` is malformed.
+    """
     try:
-        return from_bytes_untrusted(Report, note)
+        plain = unpack_untrusted(note)
+        report = decode_untrusted(Report, plain)
     except RemoteProtocolError:
         return Report()
+    return report if spot_checks or "confirmed" not in plain else Report()

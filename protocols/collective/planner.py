@@ -3,6 +3,7 @@
 This is a pure function, so every member gets the same plan. Reports are untrusted:
   - A peer is credited with no more samples than the plan assigned to it.
   - Its speed counts as at most `SPEED_RATIO_MAX` times the others' median, or as what it had before.
+    That limit is raised only while most of the others confirm its work; see `spot_checks`.
   - The most senior member is never put on standby, nor is a majority for a speed that a few claim.
 """
 
@@ -16,6 +17,7 @@ from typing import Final
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.collective.plan import (
+    BOOST_MAX,
     SECONDS_MAX,
     STRETCH_MAX,
     TRIAL_ROUNDS,
@@ -40,6 +42,10 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 
 SPEED_RATIO_MAX: Final = 8.0
+_BOOST_STEP: Final = 4.0
+"""A boost grows by this factor in a round of confirmed work, and shrinks by it in any other."""
+_DELIVERED_SHARE: Final = 0.25
+"""The share of its target that such a round needs. One that others begin may end at half of it."""
 STANDBY_GAIN: Final = 1.1
 """Peers go on standby only if the run is at least this much faster without them."""
 _RETRY_ROUNDS: Final = 50
@@ -56,6 +62,7 @@ class _Member:
     """With its samples and backlog capped."""
     cost: Cost
     age: int
+    boost: float
 
     @property
     def is_measured(self) -> bool:
@@ -153,6 +160,7 @@ def next_plan(
             backlog=backlog,
             age=member.age,
             sample_s=member.cost.sample_s if member.report.sample_s else 0.0,
+            boost=member.boost,
         )
         shares.append(share)
         cursor, free = cursor + count, free - count
@@ -197,37 +205,53 @@ def _members(plan: Plan, reports: Mapping[bytes, Report]) -> list[_Member]:
         if len(shares) < len(plan.shares):  # an absent member may have caused the recent delays
             report = replace(report, link_s=report.best_link_s)
         others = [measured[other] for other in ranked if other != name]
-        cost = measured.get(name, Cost(1.0))
+        cost, boost = measured.get(name, Cost(1.0)), 1.0
         if others:
             usual = others[len(others) // 2]
-            cost = _capped(measured.get(name, usual), usual, share.sample_s if share else 0.0)
-        members.append(
-            _Member(name, report, cost, min(TRIAL_ROUNDS, share.age + 1) if share else 0)
-        )
+            claimed = measured.get(name, usual)
+            accepted_s = share.sample_s * share.boost if share else 0.0
+            limit = _boost_limit(plan, share, reports) if share else 1.0
+            cost = _capped(claimed, usual, accepted_s, limit)
+            boost = min(limit, _capped(claimed, usual, accepted_s, 1.0).sample_s / cost.sample_s)
+        age = min(TRIAL_ROUNDS, share.age + 1) if share else 0
+        members.append(_Member(name, report, cost, age, boost))
     return members
 
 
-def _capped(cost: Cost, usual: Cost, accepted_s: float) -> Cost:
-    ratio = max(SPEED_RATIO_MAX, usual.sample_s / accepted_s if accepted_s else 0.0)
+def _boost_limit(plan: Plan, share: Share, reports: Mapping[bytes, Report]) -> float:
+    """Absent members count as unconvinced, so leaving some out of a group creates no majority."""
+    others = {item.name for item in plan.shares} - {share.name}
+    votes = sum(share.name in reports[name].confirmed for name in others & reports.keys())
+    has_delivered = reports[share.name].samples > _DELIVERED_SHARE * share.target
+    if has_delivered and 2 * votes > len(others):
+        return min(BOOST_MAX, share.boost * _BOOST_STEP)
+    return max(1.0, share.boost / _BOOST_STEP)
+
+
+def _capped(cost: Cost, usual: Cost, accepted_s: float, boost: float) -> Cost:
+    ratio = boost * max(SPEED_RATIO_MAX, usual.sample_s / accepted_s if accepted_s else 0.0)
     return Cost(
         max(cost.sample_s, usual.sample_s / ratio), max(cost.overhead_s, usual.overhead_s / ratio)
     )
 
 
 def _doubted(group: Sequence[_Member], everybody: Sequence[_Member]) -> list[_Member]:
-    """Return the members without the advantage in speed that they could have made up."""
+    """Return the members without the advantage in speed that they could have made up.
+
+    That includes a boost, which must not put the members that check it on standby.
+    """
     sample_s = statistics.median_high(member.cost.sample_s for member in everybody)
     overhead_s = statistics.median_high(member.cost.overhead_s for member in everybody)
 
-    def slowed(seconds: float, usual_s: float) -> float:
-        return max(seconds, min(usual_s, SPEED_RATIO_MAX * seconds))
+    def doubted(member: _Member) -> _Member:
+        def slowed(seconds: float, usual_s: float) -> float:
+            return max(seconds, min(usual_s, SPEED_RATIO_MAX * member.boost * seconds))
 
-    return [
-        replace(
-            m, cost=Cost(slowed(m.cost.sample_s, sample_s), slowed(m.cost.overhead_s, overhead_s))
-        )
-        for m in group
-    ]
+        cost = member.cost
+        cost = Cost(slowed(cost.sample_s, sample_s), slowed(cost.overhead_s, overhead_s))
+        return replace(member, cost=cost)
+
+    return list(map(doubted, group))
 
 
 def _best_group(

@@ -35,7 +35,7 @@ class CollectiveSpec:
     CAN_START: ClassVar[bool] = True
     KEEPS_DATA_LOCAL: ClassVar[bool] = True
     CAN_VERIFY: ClassVar[bool] = True
-    ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe", "method")
+    ADDED: ClassVar[tuple[str, ...]] = ("aggregate", "recipe", "method", "spot_checks")
 
     local_steps: Annotated[int, Range(1, 1 << 20)] = 30
     """Inner steps between two averages of a fragment (H). The papers find 30 as good as averaging
@@ -86,6 +86,9 @@ class CollectiveSpec:
     """The outer method: `diloco`, `lion`, `one_byte`, or an installed one. `lion` and `one_byte` have
     their own compression and outer step, so `codec`, `aggregate`, `outer_rate` and `outer_momentum`
     do not apply."""
+    spot_checks: bool = False
+    """With a `recipe`, members test whether a peer that claims over 8 times their speed has trained
+    its samples, and then assign it more. This has no effect among scripts, or without a recipe."""
 
     def __post_init__(self) -> None:
         refuse_excluded(self._features())

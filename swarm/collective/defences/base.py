@@ -11,9 +11,11 @@ from torch import Tensor
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.events import BeginRound, Contest, FetchState
+from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
 from murmura.swarm.averaging.commitments import Committer
+from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.calls.endpoints import Endpoint
 
 
@@ -71,6 +73,10 @@ class Defence:
     async def guard(self, own: Submission, average: Callable[[], Awaitable[Averaged]]) -> Averaged:
         """Return the result of `average` once it is accepted. Raises MeanRejectedError."""
         return await average()
+
+    async def spot_check(self, check: SpotCheck, mean: Vector) -> tuple[bool, ...]:
+        """Return the outcomes of a check of an accepted mean; none if we cannot compute the loss."""
+        return ()
 
     async def let_finish(self, fragment: int, votes_s: float) -> None:
         """Wait for a test that is in progress, and then for the votes for at most `votes_s`."""

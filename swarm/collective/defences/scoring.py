@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -82,6 +82,22 @@ class Scorer:
         batch = self._new_batch()
         before = self._loss(self._outer.parameters, batch)
         return [self._loss(self._moved(fragment, chunks), batch) - before for chunks in updates]
+
+    def wins(
+        self,
+        mean: Vector,
+        pairs: Iterable[tuple[int, int]],
+        batch_at: Callable[[Sequence[int]], Batch],
+    ) -> Iterator[bool]:
+        """Yield for each pair of positions whether a mean lowers the first one's loss more."""
+        before, after = self._outer.parameters, self._stepped(0, mean)
+
+        def gain(position: int) -> float:
+            batch = batch_at([position])
+            return self._loss(before, batch) - self._loss(after, batch)
+
+        for claimed, unassigned in pairs:
+            yield gain(claimed) > gain(unassigned)
 
     def is_worse(self, fragment: int, parameters: Tensor, margin: Margin) -> bool:
         """Tell whether other parameters of a fragment have a clearly higher loss than ours."""

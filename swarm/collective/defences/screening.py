@@ -29,6 +29,7 @@ from murmura.protocols.collective.scores import (
     probe_rows,
     shows_more_work,
 )
+from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.ids import PeerID
@@ -36,6 +37,7 @@ from murmura.protocols.run import TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
+from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.averaging.inputs import size_of
 from murmura.swarm.averaging.sketch import Sketcher
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
@@ -45,6 +47,8 @@ from murmura.swarm.collective.defences.examination import Examination, Track
 from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import TextTask
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 
@@ -155,6 +159,14 @@ class Screening(Defence):
         if scale.own and self._me not in exam.faults:
             self._sizes[wanted.fragment].append(scale.own)
         return averaged
+
+    async def spot_check(self, check: SpotCheck, mean: Vector) -> tuple[bool, ...]:
+        learner = self._replica.learner
+        if not (self._scorer and isinstance(learner, Learner)):
+            return ()
+        assert isinstance(learner.task, TextTask)
+        outcomes = self._scorer.wins(mean, check.pairs, learner.task.batch_at)
+        return await self._resources.compute.run_own(check.until_decided, outcomes)
 
     async def let_finish(self, fragment: int, votes_s: float) -> None:
         """Called between steps, because a further step on stale parameters is less useful."""

@@ -40,10 +40,12 @@ from murmura.protocols.collective.events import (
     TrainStep,
 )
 from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import (
     Blame,
     ContactsFound,
@@ -98,6 +100,10 @@ class Node:
     """How long an outer gradient, an outer step or an adoption takes."""
     forge: Callable[[bytes], bytes] = bytes
     """Changes its reports."""
+    win_rate: float = 0.9
+    """The share of the pairs of a spot check that its updates win; 0.5 if it does not train."""
+    computes_loss: bool = True
+    pairs_tested: int = 0
 
 
 @dataclass(slots=True)
@@ -215,7 +221,9 @@ class World:
             case ApplyMean(index):
                 node.newest[index] = tuple(node.means[index])
                 node.work[index] += node.means.pop(index)
-                self._soon(node.job_s(), who, lambda: MeanApplied(self.now_s, index, True))
+                wins, check_s = self._check(node, effect.check) if effect.check else ((), 0.0)
+                job_s = node.job_s() + check_s
+                self._soon(job_s, who, lambda: MeanApplied(self.now_s, index, True, wins))
             case RollBack():
                 self._soon(0.0, who, lambda: RolledBack(self.now_s))
             case TakeOuter(index):
@@ -254,6 +262,16 @@ class World:
                 self.tell_contacts()
             case LookForContacts():
                 self.later(LINK_S, self.tell_contacts)
+
+    def _check(self, node: Node, check: SpotCheck) -> tuple[tuple[bool, ...], float]:
+        """Return a spot check's outcomes and its time. A forward pass costs a third of a step."""
+        (other,) = (n for who, n in self.nodes.items() if member_name(who) == check.name)
+        pairs, trained = check.pairs if node.computes_loss else (), set(other.positions)
+        wins = check.until_decided(
+            self._rng.random() < (other.win_rate if own in trained else 0.5) for own, _ in pairs
+        )
+        node.pairs_tested += len(wins)
+        return wins, len(wins) * 4 / 3 * node.step_s / self.budget.batch
 
     def _deliver(self, who: PeerID, event: CollectiveEvent) -> None:
         self._soon(self.nodes[who].fetch_s, who, lambda: replace(event, now_s=self.now_s))
