@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+import torch
 from peft import LoraConfig, get_peft_model
 from transformers import AutoModelForCausalLM, AutoTokenizer, Trainer, TrainingArguments
 
@@ -58,16 +59,20 @@ arguments = TrainingArguments(
     per_device_train_batch_size=options.batch,
     learning_rate=2e-4,
     lr_scheduler_type="cosine",
+    use_cpu=not torch.accelerator.is_available(),  # lets torchrun's ranks share the model on CPUs
+    ddp_find_unused_parameters=False,
     logging_steps=10,
     save_strategy="no",
     report_to=[],
 )
-Trainer(
+trainer = Trainer(
     model,
     arguments,
     train_dataset=[{"input_ids": row, "labels": row} for row in rows],
     callbacks=[together],
-).train()
-model.save_pretrained(options.output)  # load it with PeftModel.from_pretrained
-tokenizer.save_pretrained(options.output)
-print(f"the adapter is in {options.output}")
+)
+trainer.train()
+trainer.save_model()  # load it with PeftModel.from_pretrained
+if trainer.is_world_process_zero():
+    tokenizer.save_pretrained(options.output)
+    print(f"the adapter is in {options.output}")

@@ -102,6 +102,7 @@ MOVED: Final = {
     "swarm.learner.attached": "swarm.script.attached",
     "swarm.learner.consistency": "swarm.script.consistency",
     "swarm.learner.identity": "swarm.script.identity",
+    "swarm.learner.measure": "swarm.whole_model.measure",
     "swarm.learner.saving": "swarm.export.writing",
     "swarm.learner.script": "swarm.script.thread",
     "swarm.learner.unshared": "swarm.script.unshared",

@@ -29,7 +29,7 @@ class NodeOptions:
     memory_max_bytes: int | None = None
     """Total memory limit of this node. None means unlimited."""
     device: str = "auto"
-    """`auto`, `cpu`, `cuda` or `cuda:1`."""
+    """See `swarm.hosting.device_names`."""
     threads: int = 1
     nice: int = 0
     begin_anew: bool = False
@@ -57,6 +57,8 @@ class Forecast:
     """A node uses more than the minimum only if it has the memory."""
     trainer_bytes: int = 0
     """Memory needed to train at all, regardless of which part the node hosts."""
+    worker_bytes: int = 0
+    """The weights and gradient on each further device; 0 if the part uses only one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,6 +186,8 @@ class ModeInfo:
     """Hook that imports torch: (run, data path, seconds) -> Iterator[swarm.measuring.Measured]."""
     takes_device: bool = False
     """Whether the mode supports GPUs and `measure` takes a `device` keyword. Otherwise CPU only."""
+    takes_devices: bool = False
+    """Whether one node can use several devices."""
     metrics: tuple[Metric, ...] = ()
     """Mode-specific metrics, in addition to those common to all modes."""
     check_node_options: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None

@@ -220,6 +220,7 @@ class _Thread(VirtualThread):
     def __init__(self) -> None:
         super().__init__()
         self.interrupted = trio.Event()
+        self.at_close: list[Callable[[], None]] = []
 
 
 class _Directory(MemoryDirectory):

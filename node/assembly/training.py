@@ -222,7 +222,7 @@ class TrainingService:
                 rates=node.rates,
                 call_pauses=node.call_pauses,
                 limits=mode.limits,
-                threads=node.config.compute_threads,
+                threads=node.config.threads_per_device,
                 nice=node.config.nice,
                 batch_max=mode.batch_max,
                 device=node.config.device,

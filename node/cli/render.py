@@ -52,6 +52,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         yield f"answers    {answers}; `murmura eval` asks all rows"
     if speed := _speed(section):
         yield f"speed      {speed}"
+    if section.get("device") not in (None, "cpu"):
+        yield f"devices    {section['device']}"
     for label, sample in samples_of(section):
         yield f"sample     {label}{sample['prompt']} | {sample['text']} (step {sample['step']:,})"
     for line in section.get("own_data", ()):

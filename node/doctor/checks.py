@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.from_outside import from_outside
-from murmura.node.doctor.gpu import find_gpus, verify_gpus
+from murmura.node.doctor.gpu import device_choice, find_gpus, verify_gpus
 from murmura.node.doctor.reachability import (
     connected_addresses,
     dials,
@@ -40,6 +40,7 @@ from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.device_names import device_names
 from murmura.swarm.hosting.meminfo import meminfo_bytes
 
 DESCRIPTORS_MIN: Final = 2048
@@ -61,8 +62,9 @@ def examine(effective: Effective) -> Iterator[Finding]:
     yield _try("transport", lambda: str(find_p2pd()))
     yield _try("torch", _torch)
     yield find_gpus()
-    if config.device != "cpu":
-        yield from verify_gpus()
+    if "cpu" not in device_names(config.device):
+        yield from (gpus := verify_gpus())
+        yield from device_choice(config.device, gpus)
     yield _versions()
     status = running_node(paths)
     if status is not None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.doctor.finding import Finding
+from murmura.swarm.hosting.device_names import ALL, device_names, names_several
 
 _DRIVER: Final = Path("/proc/driver/nvidia/gpus")
 _MODEL: Final = re.compile(r"^Model:\s*(\S.*)$", re.MULTILINE)
@@ -62,6 +63,21 @@ def verify_gpus(
     except (OSError, ValueError) as error:
         problem = f"gave no result: {error}"
     return [Finding("gpu check", False, f"the test computation {problem}", HINT)]
+
+
+def device_choice(setting: str, checked: Sequence[Finding]) -> list[Finding]:
+    """Compare the setting `device` with the GPUs that `verify_gpus` has checked, in their order."""
+    working = [f"cuda:{index}" for index, finding in enumerate(checked) if finding.ok]
+    if setting == "auto" and len(working) > 1:
+        idle = ", ".join(working[1:])
+        return [Finding("devices", True, f"{working[0]}; `--device all` would also use {idle}")]
+    if not names_several(setting):
+        return []
+    names = [f"cuda:{int(name.partition(':')[2] or 0)}" for name in device_names(setting)]
+    if setting != ALL and (missing := [name for name in names if name not in working]):
+        reason = f"missing or not working: {', '.join(missing)}"
+        return [Finding("devices", False, reason, "`--device all` uses the GPUs that work")]
+    return [Finding("devices", True, ", ".join(working if setting == ALL else names) or "cpu")]
 
 
 def _model(path: Path) -> str:

@@ -36,11 +36,11 @@ from murmura.protocols.invite import dial_problem
 from murmura.protocols.names import MachineName, name_problem
 from murmura.protocols.pausing import hours_from_text
 from murmura.protocols.schema import Range, SchemaError, Size, decode
+from murmura.swarm.hosting.device_names import device_names, setting_problem
 
 ENV_PREFIX: Final = "MURMURA_"
 ENV_CONFIG_FILE: Final = "MURMURA_CONFIG"
 _FILE_BYTES_MAX: Final = 1 << 20
-_DEVICE: Final = re.compile(r"auto|cpu|cuda(:\d{1,3})?")
 _SERVICE_LINK: Final = re.compile(
     r"(_\w+)?_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)"
 )
@@ -104,8 +104,8 @@ class NodeConfig:
     """Addresses to tell others instead of those found: for port forwarding."""
     bootstrap: Annotated[tuple[Multiaddr, ...], Size(0, 32)] = ()
     """More addresses to join through, besides the invite's."""
-    device: Annotated[str, Size(1, 16)] = "auto"
-    """Where the model is computed: cpu, cuda, cuda:1; auto takes a GPU if torch finds one."""
+    device: Annotated[str, Size(1, 256)] = "auto"
+    """Where the model is computed: cpu, cuda, cuda:1, a list such as cuda:0,cuda:1, or all; auto takes one GPU if torch finds any."""
     threads: Annotated[int, Range(1, 1024)] | None = None
     """Compute threads; unset takes all cores of the machine, or of the container, but one, and at least one."""
     nice: Annotated[int, Range(0, 19)] = 5
@@ -177,8 +177,8 @@ class NodeConfig:
                         f"must be a multiaddr like /ip4/0.0.0.0/tcp/4001: {problem}",
                     )
 
-        if not _DEVICE.fullmatch(self.device):
-            raise SchemaError("device", "must be auto, cpu, cuda, or cuda: and a number")
+        if problem := setting_problem(self.device):
+            raise SchemaError("device", problem)
         if (problem := name_problem(self.name)) is not None:
             raise SchemaError("name", problem)
         if self.notices_address and not self.notices_address.startswith("http://"):
@@ -195,6 +195,11 @@ class NodeConfig:
     def compute_threads(self) -> int:
         """`threads`, or all cores that this machine or container gives us but one."""
         return self.threads or max(1, cores_available() - 1)
+
+    @property
+    def threads_per_device(self) -> int:
+        """Several CPU devices divide `compute_threads` among them."""
+        return max(1, self.compute_threads // max(1, device_names(self.device).count("cpu")))
 
 
 def _check_http_address(name: str, text: str) -> None:

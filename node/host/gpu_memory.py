@@ -1,12 +1,15 @@
-"""The size of the GPU that a node would use. A child process finds out, so this one loads no torch."""
+"""The sizes of the GPUs that a node would use. A child process finds out, so this one loads no torch."""
 
 from __future__ import annotations
 
 import functools
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from murmura.swarm.hosting.device_names import ALL, device_names
 
 _DRIVERS: Final = ("/dev/nvidiactl", "/dev/kfd", "/dev/dxg")
 """NVIDIA, AMD and WSL."""
@@ -14,28 +17,40 @@ _QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.host.gpu_memory")
 _TIMEOUT_S: Final = 120.0
 
 
-@functools.cache
 def gpu_memory_bytes(wanted: str) -> int:
-    """Return the free memory of the GPU for a `device` setting, or 0 if none would be used.
+    """Return the least free memory among the GPUs of a `device` setting, or 0 if none would be used.
 
     On a machine with a GPU the first call takes seconds, so make it before the event loop starts.
     """
-    if wanted == "cpu" or not any(Path(driver).exists() for driver in _DRIVERS):
-        return 0
+    return min(_free_bytes(wanted), default=0)
+
+
+def device_count(wanted: str) -> int:
+    """Return how many devices a `device` setting selects here."""
+    return max(1, len(_free_bytes(wanted) if wanted == ALL else device_names(wanted)))
+
+
+@functools.cache
+def _free_bytes(wanted: str) -> tuple[int, ...]:
+    if "cpu" in device_names(wanted) or not any(Path(driver).exists() for driver in _DRIVERS):
+        return ()
     try:
         done = subprocess.run(
             [*_QUERY, wanted], capture_output=True, timeout=_TIMEOUT_S, check=True
         )
-        return int(done.stdout.rpartition(b"\n")[2])
+        return tuple(map(int, done.stdout.rpartition(b"\n")[2].split()))
     except (OSError, ValueError, subprocess.SubprocessError):
-        return 0  # training and `murmura doctor` report the cause
+        return ()  # training and `murmura doctor` report the cause
 
 
 def _main(wanted: str) -> None:
-    from murmura.swarm.hosting.device import find_device, free_bytes
+    from murmura.swarm.hosting.device import find_devices, free_bytes
 
-    device = find_device(wanted)
-    sys.stdout.write(f"\n{0 if device == 'cpu' else free_bytes(device)}")
+    sizes = []
+    for device in find_devices(wanted):
+        with suppress(RuntimeError):  # a broken GPU will not be used
+            sizes += [] if device == "cpu" else [free_bytes(device)]
+    sys.stdout.write("\n" + " ".join(map(str, sizes)))
 
 
 if __name__ == "__main__":

@@ -52,7 +52,7 @@ def measure(
 
 def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[Measured]:
     """Yield this machine's throughput for the mode's workload. Raises ConfigError. Loads torch."""
-    load_torch(config.compute_threads)
+    load_torch(config.threads_per_device)
     info = info_of(run.mode)
     module, _, name = info.measure.partition(":")
     measure = cast("Measure", getattr(importlib.import_module(module), name))

@@ -28,6 +28,7 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.errors import DataError, DataMismatchError
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.places import beside, is_within
+from murmura.swarm.hosting.device_names import names_several
 from murmura.swarm.mode_info import NodeOptions
 
 _MOVED: Final = {
@@ -229,6 +230,11 @@ def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
     if node_options.device.startswith("cuda") and not info.takes_device:
         raise ConfigError(
             f"the mode {spec.mode} runs only on the CPU", "use `murmura run --device cpu`"
+        )
+    if names_several(node_options.device) and not info.takes_devices:
+        raise ConfigError(
+            f"a node of a {spec.mode} run computes on one device",
+            "start one node per GPU, each with its own `--device cuda:N` and `--state-dir`",
         )
     try:
         info.check_node_options(spec, node_options)

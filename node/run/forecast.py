@@ -10,7 +10,7 @@ from typing import Any, Final
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.container import memory_limit_bytes
-from murmura.node.host.gpu_memory import gpu_memory_bytes
+from murmura.node.host.gpu_memory import device_count, gpu_memory_bytes
 from murmura.node.modes import info_of
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
@@ -36,23 +36,23 @@ class Machine:
 
     host_bytes: int
     gpu_bytes: int = 0
+    """Per GPU."""
+    devices: int = 1
 
     def holds(self, need: Machine) -> bool:
         return need.host_bytes <= self.host_bytes and need.gpu_bytes <= self.gpu_bytes
 
     def __str__(self) -> str:
         host = _text_of(self.host_bytes)
-        return (
-            f"{_text_of(self.gpu_bytes)} on the GPU and {host} on the host"
-            if self.gpu_bytes
-            else host
-        )
+        if not self.gpu_bytes:
+            return host if self.devices == 1 else f"{host} for {self.devices} devices"
+        gpus = "the GPU" if self.devices == 1 else f"each of {self.devices} GPUs"
+        return f"{_text_of(self.gpu_bytes)} on {gpus} and {host} on the host"
 
 
 def usable_machine(config: NodeConfig) -> Machine:
     """Return the memory that a new run may plan to use here."""
-    host_bytes = _smallest(int(_USABLE_SHARE * _meminfo("MemTotal")), config)
-    return Machine(host_bytes, gpu_memory_bytes(config.device))
+    return _machine(config, _smallest(int(_USABLE_SHARE * _meminfo("MemTotal")), config))
 
 
 def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
@@ -86,16 +86,19 @@ def peak(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
     left = (
         machine.gpu_bytes - state.gpu_bytes
         if state.gpu_bytes
-        else machine.host_bytes - state.host_bytes
+        else (machine.host_bytes - state.host_bytes) // state.devices
     )
     activations = max(part.activation_bytes_min, min(part.activation_bytes_max, left // 2))
     return _need(spec, part, machine, activations)
 
 
 def _need(spec: RunSpec, part: Forecast, machine: Machine, activations: int) -> Machine:
+    """Each further device has a process, which loads the model on the host."""
+    devices = machine.devices if part.worker_bytes else 1
+    host = devices * program_bytes(spec) + (devices - 1) * part.worker_bytes
     if machine.gpu_bytes and part.device_bytes and not spec.security.verify:
-        return Machine(program_bytes(spec) + part.host_bytes, part.device_bytes + activations)
-    return Machine(program_bytes(spec) + part.memory_bytes + activations)
+        return Machine(host + part.host_bytes, part.device_bytes + activations, devices)
+    return Machine(host + part.memory_bytes + devices * activations, devices=devices)
 
 
 def describe_need(spec: RunSpec, part: Forecast, machine: Machine) -> str:
@@ -156,6 +159,8 @@ def _check_batch(spec: RunSpec, config: NodeConfig, machine: Machine) -> None:
 
 
 def _advice(spec: RunSpec, part: Forecast, machine: Machine) -> str:
+    if machine.devices > 1 and _fits(spec, part, replace(machine, devices=1)):
+        return "each device takes memory on the host: list fewer with `murmura run --device`"
     if _fits(spec, part, Machine(machine.host_bytes)):
         return "it fits without the GPU: `murmura run --device cpu`"
     advice = "allow more memory (`murmura run --memory-max-mb N`), or create a run that fits with `murmura new`"
@@ -180,7 +185,7 @@ def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
 
 def heap_target_bytes(spec: RunSpec, config: NodeConfig) -> int | None:
     """Return the size above which the daemon should trim its heap; None if the model is small."""
-    machine = _machine(config, memory_free_bytes(config))
+    machine = replace(_machine(config, memory_free_bytes(config)), devices=1)
     parts = [part for part in _candidates(spec, config) if _least_bytes(part) >= _SMALL_BYTES]
     return min(
         (peak(spec, part, machine).host_bytes - _CHILDREN_BYTES for part in parts), default=None
@@ -202,7 +207,7 @@ def _fits(spec: RunSpec, part: Forecast, machine: Machine) -> bool:
 
 def _machine(config: NodeConfig, host_bytes: int | None = None) -> Machine:
     host_bytes = memory_total_bytes(config) if host_bytes is None else host_bytes
-    return Machine(host_bytes, gpu_memory_bytes(config.device))
+    return Machine(host_bytes, gpu_memory_bytes(config.device), device_count(config.device))
 
 
 def memory_total_bytes(config: NodeConfig) -> int:

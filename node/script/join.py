@@ -109,6 +109,11 @@ class Swarm:
     close = leave
 
     @property
+    def folder(self) -> Path:
+        """The state directory, which is temporary unless one was given."""
+        return self._folder
+
+    @property
     def entered(self) -> bool:
         """Whether the swarm has been opened. Remains true after leaving."""
         return self._node is not None

@@ -194,7 +194,7 @@ class Optimizer(torch.optim.Optimizer):
 
     Raises:
       NodeError: If the run uses a different model, mode or strategy, or if several ranks train the
-        model with DDP or FSDP.
+        model, which needs `murmura.attach`.
     """
 
     def __init__(

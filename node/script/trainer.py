@@ -48,7 +48,7 @@ class TrainerCallback(_Base):  # type: ignore[misc]
     limit first leaves early.
 
     Each peer shuffles its dataset differently, and its learning-rate schedule follows the run's
-    progress.
+    progress. Under `torchrun` or `accelerate launch`, the machine's ranks are one peer.
 
     Args:
       swarm_or_invite: The `Swarm` or invite of the run to join. If `None`, starts a new run and
@@ -94,8 +94,9 @@ class TrainerCallback(_Base):  # type: ignore[misc]
     ) -> None:
         if self.attached is not None:
             self.attached.leave()
-        options = self._length(state, lr_scheduler) | self._options
-        if not isinstance(self._asked, Swarm):
+        batch_size = args.train_batch_size * args.gradient_accumulation_steps
+        options = self._length(state, lr_scheduler) | {"batch_size": batch_size} | self._options
+        if not isinstance(self._asked, Swarm) and args.process_index == 0:
             options.setdefault("state_dir", _identity_of(args.output_dir))
         self.attached = attach(
             optimizer, self._asked, model=model, strategy=self._strategy, **options
@@ -120,8 +121,21 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         return {"total_steps": total, "steps_done": done}
 
     def on_log(self, args: Any, state: Any, control: Any, logs: Any = None, **_: Any) -> None:
-        if self.attached is not None and logs and "loss" in logs:
+        if self.attached is None or not logs:
+            return
+        if "reward" in logs:  # the loss of a policy gradient is near 0, whatever the progress
+            self.attached.told_reward(float(logs["reward"]))
+        elif "loss" in logs:
             self.attached.told_loss(float(logs["loss"]))
+
+    def on_pre_optimizer_step(
+        self, args: Any, state: Any, control: Any, *, optimizer: Any, **_: Any
+    ) -> None:
+        """A Trainer takes a step before it can be stopped, which must not change the final model."""
+        if self.attached is not None and self.attached.finished:
+            for group in optimizer.param_groups:
+                for parameter in group["params"]:
+                    parameter.grad = None
 
     def on_step_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
         if self.attached is not None and self.attached.finished:

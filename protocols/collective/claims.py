@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.averaging.messages import Member
 from murmura.protocols.collective.plan import Plan, member_name, report_of
+from murmura.protocols.ids import PeerID
 
 _MISSED_MAX: Final = 4
 """A member that missed rounds has their work in its update."""
@@ -48,3 +50,11 @@ def by_plan(plan: Plan, member: Member) -> Claim:
         report_of(member.note).samples, assigned if plan.shares else plan.cursor - plan.done
     )
     return Claim(samples, samples, share.batch if share else 1)
+
+
+def weighted(
+    bound: Callable[[Member], Claim], factor: Callable[[PeerID], float], member: Member
+) -> Claim:
+    """Scale a bounded claim's weight, but not its work. Members need not agree on the factor."""
+    claim = bound(member)
+    return replace(claim, weight=claim.weight * factor(member.peer))

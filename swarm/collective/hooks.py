@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import trio
 
+from murmura.protocols.ids import PeerID
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.whole_model.peer import Hooks
 
@@ -27,6 +28,8 @@ class CollectiveHooks(Hooks):
     finished: Callable[[], Awaitable[None]]
     """Called when the outer state is the run's final model. May wait."""
     stopped: Callable[[], None] = lambda: None
+    step_weight: Callable[[PeerID], float] = lambda peer: 1.0
+    """Multiplies the weight that a member claims, if the members' steps differ in size."""
     abandons: Callable[[int], Awaitable[None]] = _do_nothing
     """Called before another lineage is adopted, with the last step that both share. May wait."""
     adopted: Callable[[bool], Awaitable[None]] = _do_nothing

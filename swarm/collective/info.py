@@ -15,7 +15,7 @@ from murmura.swarm.collective.replica import OUTER, OWN
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
-from murmura.swarm.whole_model.info import check_data, check_node_options
+from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
 from murmura.swarm.whole_model.own_note import own_note
 
 MODE: Final = "collective"
@@ -53,9 +53,11 @@ INFO: Final = ModeInfo(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "rounds", "rounds_missed"),
         *("last_round_seconds", "group", "bytes_per_step", "joined_early", "waiting_for"),
     ),
-    measure="murmura.swarm.learner.measure:measure",
+    measure="murmura.swarm.whole_model.measure:measure",
     takes_device=True,
+    takes_devices=True,
     metrics=(
+        *DEVICE_METRICS,
         Metric(
             key="accuracy",
             help="Validation accuracy of the model that `murmura export` writes, 0 to 1.",

@@ -147,12 +147,17 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 left=self._left.set,
                 failed=self._stop_if_out_of_memory,
                 stopped=self._stopped,
+                step_weight=self._step_weight,
                 abandons=functools.partial(self._abandons, resources),
                 adopted=functools.partial(self._adopted, resources),
             ),
             run_batch=self._run_batch,
             has_data=self._has_data,
         )
+
+    def _step_weight(self, peer: PeerID) -> float:
+        """The work of a daemon is counted in samples, or in steps of the run's batch size."""
+        return 1.0
 
     def _result(self, model: Replica) -> tuple[str, Tensor]:
         return model.base.hex(), model.outer.parameters
@@ -262,7 +267,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             resting=peer.core.waits_for_peers > 0,
             problems=(*progress.problems, *self._round_problems()),
             samples_trained=self._pace.samples_trained,
-            warnings=tuple(self._warnings(peer)),
+            warnings=(*progress.warnings, *self._warnings(peer)),
         )
         return peer.workload.annotate(progress)
 

@@ -15,7 +15,7 @@ from typing import Final, assert_never
 import trio
 from torch import Tensor
 
-from murmura.protocols.collective import events, messages
+from murmura.protocols.collective import claims, events, messages
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.lineage import is_compared
 from murmura.protocols.collective.plan import member_name
@@ -191,7 +191,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
                     )  # fmt: skip
             raise RoundAbortedError("it was cancelled", newest=wanted.version, begun=begun)
 
-        samples, claim_of = self.workload.samples(wanted), self.workload.claim_bound(wanted)
+        samples, bound = self.workload.samples(wanted), self.workload.claim_bound(wanted)
+        claim_of = functools.partial(claims.weighted, bound, self._hooks.step_weight)
         done = await self.defence.guard(Submission(wanted, proposal, samples, claim_of), average)
         self.payload_bytes += done.bytes_sent + done.bytes_received
         weights = dict(zip(done.group, self.defence.used(done.group, done.weights), strict=True))
@@ -213,6 +214,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         fragment, record = wanted.fragment, self._rounds[wanted.fragment]
         mean, record.mean, record.proposal = record.mean, None, None
         assert mean is not None
+        wins = await self.defence.spot_check(wanted.check, mean.vector) if wanted.check else ()
         members = tuple(map(member_name, mean.weights))
         history = History(wanted.version, wanted.hashes, members, wanted.plan)
         step = functools.partial(
@@ -231,7 +233,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         if fragment == 0:
             self._context.contributions.accept(wanted.version, self.workload.accepted_samples(mean))
         del mean, step  # the next local step need not share the memory with the mean
-        self._driver.feed(events.MeanApplied(trio.current_time(), fragment, finite=True))
+        self._driver.feed(events.MeanApplied(trio.current_time(), fragment, finite=True, wins=wins))
         if fragment == 0:
             self.defence.advanced()
         await self._hooks.averaged()

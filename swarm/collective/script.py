@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from types import MappingProxyType
 from typing import Final
 
 import trio
@@ -12,6 +13,8 @@ import trio
 from murmura.protocols.collective.planner import first_plan
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.step_sizes import StepSize, step_size_untrusted, step_weight
 from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.assembly import parts_around
 from murmura.swarm.collective.mode import CollectiveMode
@@ -34,8 +37,11 @@ _STATUS_TIMEOUT_S: Final = 8.0
 class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
     """A collective run whose model a script trains."""
 
+    _step_sizes: Mapping[PeerID, StepSize] = MappingProxyType({})
+
     def _model_of(self, learner: AttachedLearner) -> Replica:
-        replica = Replica(learner, self._spec, folder=self._context.folder)
+        spare_bytes = 0 if learner.is_offloaded else None
+        replica = Replica(learner, self._spec, folder=self._context.folder, spare_bytes=spare_bytes)
         plan = None
         if self._spec.recipe and learner.trained:  # resumed from the script's own checkpoint
             budget = budget_of(self._run)
@@ -49,6 +55,15 @@ class ScriptCollectiveMode(ScriptMode[Replica, CollectivePeer], CollectiveMode):
         replica.step = learner.trained
         self._parts = parts_around(replica)
         return replica
+
+    def _records(self, records: Sequence[DirectoryRecord]) -> None:
+        super()._records(records)
+        sizes = {**self._step_sizes, **{r.peer: step_size_untrusted(r.value) for r in records}}
+        self._step_sizes = {peer: size for peer, size in sizes.items() if peer in self._claims}
+
+    def _step_weight(self, peer: PeerID) -> float:
+        sizes = {**self._step_sizes, self._context.me: self._attached.step_size}
+        return step_weight(sizes[peer], sizes.values()) if peer in sizes else 1.0
 
     def _members(self) -> Collection[PeerID]:
         return () if self._peer is None else tuple(self._peer.core.contacts)

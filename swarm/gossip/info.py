@@ -10,7 +10,7 @@ from murmura.swarm.gossip.load import load
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
-from murmura.swarm.whole_model.info import check_data, check_node_options
+from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
 
 MODE: Final = "gossip"
 MODEL: Final = "model"
@@ -34,9 +34,11 @@ INFO: Final = ModeInfo(
         *("step", "steps", "loss", "held_out_loss", "accuracy", "neighbours_live", "pushes_taken"),
         *("averages", "scale_median", "scale_max", "models_refused", "partition", "waiting_for"),
     ),
-    measure="murmura.swarm.learner.measure:measure",
+    measure="murmura.swarm.whole_model.measure:measure",
     takes_device=True,
+    takes_devices=True,
     metrics=(
+        *DEVICE_METRICS,
         Metric(
             key="accuracy",
             help="Validation accuracy of this peer's model, 0 to 1.",

@@ -135,7 +135,8 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         if peer is None:
             return progress
         is_waiting = peer.core.waits_for_peers > 0
-        return dataclasses.replace(progress, resting=is_waiting, warnings=peer.warnings)
+        warnings = (*progress.warnings, *peer.warnings)
+        return dataclasses.replace(progress, resting=is_waiting, warnings=warnings)
 
     def detail(self) -> dict[str, Any]:
         status = super().detail()

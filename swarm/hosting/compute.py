@@ -93,6 +93,8 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         self.device = device
         self.spare_bytes = spare_bytes
         self.stats = ComputeStats()
+        self.at_close: list[Callable[[], None]] = []
+        """Called on the thread after its last task."""
         self._prepare = prepare
         self._nice = nice
         self._queue: BatchQueue[_Job] = BatchQueue(tasks_max=queue_max, size_max=batch_max)
@@ -229,6 +231,8 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         while batch := self._next():
             self._do(batch)
             del batch  # its arguments may be large, and the next task far off
+        for close in self.at_close:
+            close()
 
     def _next(self) -> list[_Job]:
         """Wait for work; empty means that the thread should end."""

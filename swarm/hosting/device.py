@@ -11,6 +11,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor, nn
 
+from murmura.swarm.hosting.device_names import ALL, device_names
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.meminfo import meminfo_bytes
 
@@ -37,21 +38,36 @@ def gpus() -> list[str]:
 def find_device(wanted: str) -> str:
     """Return torch's name for `auto`, `cpu`, `cuda` or `cuda:1`, and make a GPU the calling thread's current one.
 
-    A GPU must pass `check_device`. `auto` takes the first that does, else the CPU. Raises DeviceError.
+    A GPU must pass `check_device`. `auto` takes the first that does, else the CPU. Of several
+    devices, this returns the first. Raises DeviceError.
     """
+    wanted = device_names(wanted)[0]
     if wanted == "cpu":
         return wanted
     found = gpus()
-    if wanted == "auto":
+    if wanted in ("auto", ALL):
         for device in found:
             try:
                 return find_device(device)
             except DeviceError as error:
                 log.warning("GPU not used: %s", error)
         return "cpu"
-    index = int(wanted.partition(":")[2] or 0)
+    check_device(device := _gpu_named(wanted))
+    return device
+
+
+def find_devices(wanted: str) -> list[str]:
+    """Like `find_device`, followed by the further devices. Those are not checked. Raises DeviceError."""
+    first = find_device(wanted)
+    if wanted == ALL:
+        return [first] if first == "cpu" else gpus()[gpus().index(first) :]
+    further = device_names(wanted)[1:]
+    return [first, *(name if name == "cpu" else _gpu_named(name) for name in further)]
+
+
+def _gpu_named(wanted: str) -> str:
+    found, index = gpus(), int(wanted.partition(":")[2] or 0)
     if index < len(found):
-        check_device(found[index])
         return found[index]
     present = f"only {', '.join(found)}" if found else "no GPU"
     build = "" if torch.version.cuda or torch.version.hip else ": this build of it has none"

@@ -14,6 +14,7 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.hosting.schedule import is_decayed
 
@@ -29,7 +30,7 @@ def spans(elements: int) -> Iterator[slice]:
 
 def zeros_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
     """Like torch's, but reports progress: touching gigabytes of new memory takes seconds."""
-    zeros = torch.empty_like(vector, dtype=dtype)
+    zeros = spool.empty_like(vector, dtype)
     for span in spans(len(zeros)):
         zeros[span].zero_()
     return zeros

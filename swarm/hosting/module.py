@@ -75,6 +75,8 @@ class HostedModule:
         self._computed = self.layout.adopt(
             self.module
         )  # (n,), the parameters that it computes with
+        self.in_use = self._computed
+        """The parameters (n,) that the module computes with at present; see `using`."""
         self.flat = self._computed.to("cpu", copy=True) if apart else self._computed  # (n,)
         named = dict(self.module.named_parameters())
         self.weights = [named[piece.name] for piece in self.layout.pieces]
@@ -233,6 +235,7 @@ class HostedModule:
                 own.copy_(saved)
 
     def _point_at(self, vector: Tensor) -> None:
+        self.in_use = vector
         for weight, view in zip(self.weights, self.layout.views(vector).values(), strict=True):
             weight.data = view
 

@@ -32,6 +32,7 @@ _FAULT_BYTES: Final = 2 << 20
 """One page fault may map an aligned range of this size."""
 
 _addresses: Final = weakref.WeakKeyDictionary[mmap.mmap, int]()
+_offloaded: Final = weakref.WeakKeyDictionary[torch.UntypedStorage, Path]()
 _lock: Final = threading.Lock()
 
 
@@ -68,6 +69,25 @@ def empty(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
         except OSError as error:
             log.warning("temporary state stays in memory: bytes=%d reason=%s", byte_count, error)
     return torch.empty(elements, dtype=dtype)
+
+
+def offloaded(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
+    """Like `empty`. The results of `clone` and `empty_like` for this vector are in `folder` too."""
+    vector = empty(elements, dtype, folder)
+    if folder is not None:
+        _offloaded[vector.untyped_storage()] = folder
+    return vector
+
+
+def empty_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
+    """Like torch's, except for an `offloaded` vector."""
+    if (folder := _folder_of(vector)) is None:
+        return torch.empty_like(vector, dtype=dtype)
+    return offloaded(len(vector), dtype or vector.dtype, folder)
+
+
+def _folder_of(vector: Tensor) -> Path | None:
+    return _offloaded.get(vector.untyped_storage()) if _offloaded else None
 
 
 def _reserve(descriptor: int, byte_count: int) -> None:
@@ -122,7 +142,7 @@ def copy_into(target: Tensor, source: Tensor) -> None:
 
 def clone(vector: Tensor, folder: Path | None) -> Tensor:
     """Return a CPU copy of a vector (n,), spooled if it is large."""
-    copied = empty(len(vector), vector.dtype, folder)
+    copied = empty_like(vector) if _folder_of(vector) else empty(len(vector), vector.dtype, folder)
     copy_into(copied, vector)
     return copied
 

@@ -25,6 +25,13 @@ class Batch:
     def to(self, device: torch.device) -> Self:
         return replace(self, x=self.x.to(device), y=self.y.to(device))
 
+    def take(self, rows: list[int]) -> Self:
+        return replace(self, x=self.x[rows], y=self.y[rows])
+
+    def costs(self) -> list[int]:
+        """Return the relative work of each sample."""
+        return [1] * len(self.x)
+
     def parts(self, size: int | None) -> Iterator[Batch]:
         """Yield microbatches of at most `size` samples; None sets no limit."""
         count = 1 if size is None else -(-len(self.x) // size)
@@ -38,6 +45,10 @@ class ExampleBatch(Batch):
 
     tokens_max: int
     """Per microbatch, including padding."""
+
+    def costs(self) -> list[int]:
+        lengths: list[int] = (self.x != PADDING).sum(dim=1).tolist()
+        return lengths
 
     def parts(self, size: int | None) -> Iterator[Batch]:
         lengths, order = (self.x != PADDING).sum(dim=1).sort(descending=True, stable=True)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
@@ -12,7 +13,6 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.earlier_names import formerly
-from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
@@ -23,27 +23,12 @@ from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.model import Evaluator, TrainedBatch
+from murmura.swarm.learner.passes import FurtherDevices, NoOptimizer, Passes
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Sample, Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
 
 _LATE_WARMUP_STEPS: Final = 8
-
-
-class _NoOptimizer:
-    """Takes the optimizer's place, and none of its memory, in a zeroth-order run."""
-
-    def __init__(self, parameters: Tensor, decayed_elements: int) -> None:
-        pass
-
-    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
-        raise LocalProtocolError("a zeroth-order run has no inner optimizer")
-
-    def vectors(self) -> Mapping[str, Tensor]:
-        return {}
-
-    def scalars(self) -> Mapping[str, Tensor]:
-        return {}
 
 
 @formerly(room_bytes="spare_bytes")
@@ -55,6 +40,7 @@ class Learner:
         own.
       spare_bytes: host memory for activations, if known. A GPU's is measured.
       quota: chooses each step's samples in place of `batches`.
+      workers: compute shares of each batch on further devices.
     """
 
     halts: ClassVar[bool] = True
@@ -69,6 +55,7 @@ class Learner:
         device: str = "cpu",
         spare_bytes: int | None = None,
         quota: Quota | None = None,
+        workers: FurtherDevices | None = None,
     ) -> None:
         self._run = run
         self.task = task
@@ -80,9 +67,11 @@ class Learner:
         self.anchor: Tensor | None = None
         """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
         self._writing = Turns()
-        optimizer = _NoOptimizer if run.is_zeroth_order else run.optimizer
+        optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
-        self._microbatches = Microbatches(run, self.hosted, task.at_once, spare_bytes)
+        microbatches = Microbatches(run, self.hosted, task.at_once, spare_bytes)
+        self.passes = Passes(self.hosted, microbatches, task.loss)
+        self.workers = workers
         module = self.hosted.module
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
 
@@ -138,7 +127,7 @@ class Learner:
 
     def _train(self, batch: Batch, rate: float) -> TrainedBatch:
         hosted, started_s = self.hosted, time.perf_counter()
-        value, gradient = self._microbatches.retrying(lambda: self._differentiate(batch))
+        value, gradient = self._differentiate(batch)
         gradient_s = time.perf_counter() - started_s
         self._add_proximal_term(gradient)
         norm = finite.norm(gradient)
@@ -165,29 +154,18 @@ class Learner:
 
     def _differentiate(self, batch: Batch) -> tuple[float, Tensor]:
         """Return the mean loss over a batch and its gradient (n,)."""
-        values = []
-        try:
-            for loss in self._losses(batch):
-                self.hosted.backpropagate(loss)
-                values.append(loss.detach())
-        except BaseException:
-            self.hosted.reset_gradient()
-            raise
-        return sum(torch.stack(values).tolist()), self.hosted.gradient()
+        return self._compute(batch, gradient=True), self.hosted.gradient()
 
-    def _losses(self, batch: Batch) -> Iterator[Tensor]:
-        """Yield each microbatch's share of the mean loss."""
-        hosted = self.hosted
-        for part in self._microbatches.split(batch):
-            with precision(hosted.device):
-                loss = self.task.loss(hosted.module, part.to(hosted.device))
-            yield loss * (len(part.x) / len(batch.x))
+    def _compute(self, batch: Batch, *, gradient: bool) -> float:
+        if self.workers is not None:
+            return self.workers.compute(self.passes, batch, gradient=gradient)
+        return self.passes.compute(batch, len(batch.x), gradient=gradient)
 
     @torch.no_grad()
     def loss_on(self, vector: Tensor, batch: Batch) -> float:
         """Return the mean loss over a batch with these parameters (n,)."""
         with self.hosted.using(vector):
-            return self._microbatches.retrying(lambda: sum(map(float, self._losses(batch))))
+            return self._compute(batch, gradient=False)
 
     def score(self, vector: Tensor, batch: Batch) -> float:
         """Like `loss_on`, without dropout, so that two results can be compared."""
@@ -216,16 +194,19 @@ class Learner:
         Args:
           writes: a language model also generates a sample, unless it has done so recently.
         """
-        module = self.hosted.module
-        with precision(self.hosted.device):
-            found = self._microbatches.retrying(
-                lambda: self.task.evaluate(module, self._microbatches.split)
-            )
+        found = self._validate()
         if not writes:
             return found
         last = self.trained >= self._run.training.steps
         sample, taught = self._writing.take(self._write, last=last) or (None, None)
         return replace(found, sample=sample, taught_sample=taught)
+
+    def _validate(self) -> Evaluation:
+        task, module, microbatches = self.task, self.hosted.module, self.passes.microbatches
+        if self.workers is not None and isinstance(task, TextTask):
+            return task.evaluate_with(module, functools.partial(self._compute, gradient=False))
+        with precision(self.hosted.device):
+            return microbatches.retrying(lambda: task.evaluate(module, microbatches.split))
 
     def _write(self) -> tuple[Sample | None, Sample | None]:
         task, module = self.task, self.hosted.module

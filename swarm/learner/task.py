@@ -113,6 +113,10 @@ class Task(Protocol):
     def quota(self) -> Quota | None:
         """The limit on training, if this is a member's own data."""
 
+    @property
+    def sample_shape(self) -> SampleShape | None:
+        """What a classifier is built for; None for text."""
+
     def build(self, seed: int) -> nn.Module:
         """Return the run's model with initial weights that depend on the seed alone."""
         ...
@@ -163,6 +167,10 @@ def task_without_data(run: RunSpec) -> Task:
     return TextTask(run, None)
 
 
+def classification_loss(module: nn.Module, batch: Batch) -> Tensor:
+    return F.cross_entropy(module(batch.x), batch.y)
+
+
 class ClassificationTask:
     """Labelled samples."""
 
@@ -173,7 +181,7 @@ class ClassificationTask:
         self._run = run
         self._split = split
         _, channels, height, width = split.train.x.shape
-        self._shape = SampleShape(channels, height, width, split.classes)
+        self.sample_shape = SampleShape(channels, height, width, split.classes)
         self._parts = partition(
             split.train.y.tolist(),
             kind=run.data.partition,
@@ -193,7 +201,7 @@ class ClassificationTask:
 
     def build(self, seed: int) -> nn.Module:
         if isinstance(model := self._run.model, MlpSpec | ConvnetSpec):
-            parameters, per_sample = classifier_sizes(model, *astuple(self._shape))
+            parameters, per_sample = classifier_sizes(model, *astuple(self.sample_shape))
             size = DTYPE_BYTES[model.dtype] * (
                 4 * parameters + self._run.training.batch * per_sample
             )
@@ -202,7 +210,7 @@ class ClassificationTask:
                     f"this model and training.batch need {size >> 20:,} MB on the run's images, more"
                     " than is free here"
                 )
-        return build_whole(self._run.model, self._shape, seed)
+        return build_whole(self._run.model, self.sample_shape, seed)
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
         return ShuffledBatches(
@@ -212,7 +220,7 @@ class ClassificationTask:
         )
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
-        return F.cross_entropy(module(batch.x), batch.y)
+        return classification_loss(module, batch)
 
     @torch.no_grad()
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
@@ -220,7 +228,7 @@ class ClassificationTask:
         loss = right = 0.0
         module.eval()
         try:
-            for part in _divided(Batch(test.x, test.y).parts(_EVALUATED_AT_ONCE), split, None):
+            for part in _divided(Batch(test.x, test.y).parts(_EVALUATED_AT_ONCE), split):
                 logits, y = module(part.x.to(device)), part.y.to(device)
                 loss += float(F.cross_entropy(logits, y, reduction="sum"))
                 right += float((logits.argmax(1) == y).sum())
@@ -267,6 +275,7 @@ class TextTask:
     """
 
     partitions = 1
+    sample_shape = None
 
     def __init__(self, run: RunSpec, text: RunText | None) -> None:
         if not isinstance(run.model, LayeredModelSpec):
@@ -321,15 +330,23 @@ class TextTask:
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:
         return sequence_losses(self._run, module, batch.x, batch.y).mean()
 
-    @torch.no_grad()
     def evaluate(self, module: nn.Module, split: Splitter | None = None) -> Evaluation:
+        return self.evaluate_with(
+            module,
+            lambda part: float(self.loss(module, part.to(device_of(module)))),
+            split or (lambda batch: batch.parts(self.at_once)),
+        )
+
+    @torch.no_grad()
+    def evaluate_with(
+        self, module: nn.Module, loss: Callable[[Batch], float], split: Splitter | None = None
+    ) -> Evaluation:
+        """Compute the validation loss with a function that returns a batch's mean loss."""
         if self._run.teaches_facts:
             return Evaluation(math.nan, None, has_loss=False)
-        device = device_of(module)
         module.eval()
         try:
-            parts = _divided(self._held_out(), split, self.at_once)
-            losses = [(float(self.loss(module, part.to(device))), len(part.x)) for part in parts]
+            losses = [(loss(part), len(part.x)) for part in _divided(self._held_out(), split)]
         finally:
             module.train()
         return Evaluation(sum(loss * n for loss, n in losses) / sum(n for _, n in losses), None)
@@ -375,6 +392,6 @@ class _NoSampler:
         raise DataError("this node has no validation data")
 
 
-def _divided(batches: Iterator[Batch], split: Splitter | None, size: int | None) -> Iterator[Batch]:
+def _divided(batches: Iterator[Batch], split: Splitter | None) -> Iterator[Batch]:
     for batch in batches:
-        yield from split(batch) if split else batch.parts(size)
+        yield from split(batch) if split else (batch,)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
 from typing import ClassVar
 
 import msgpack
@@ -17,10 +18,12 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.run import ScriptModelSpec
+from murmura.protocols.step_sizes import StepSize
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.hosting.torch_state import fresh_state
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.script.identity import Named
+from murmura.swarm.script.tensors import LocalTensors
 
 
 def named_parameters(optimizer: torch.optim.Optimizer) -> list[tuple[str, Tensor]]:
@@ -58,6 +61,8 @@ class AttachedLearner:
       dtype: the vector's dtype, the same at all peers whatever their parameters' dtypes.
       statistics: the names of running statistics. They are plainly averaged, because an outer step
         could make a variance negative.
+      tensors: reads and writes the model's tensors; by default in this process alone.
+      folder: keeps the vector, and the outer state that is derived from it, in files there.
     """
 
     halts: ClassVar[bool] = False
@@ -70,13 +75,18 @@ class AttachedLearner:
         *,
         dtype: torch.dtype = torch.float32,
         statistics: Collection[str] = (),
+        tensors: LocalTensors | None = None,
+        folder: Path | None = None,
     ) -> None:
-        self._optimizer, self._named = optimizer, list(named)
+        self._tensors, self._named = tensors or LocalTensors(optimizer), list(named)
         self.layout = FlatLayout({name: tuple(p.shape) for name, p in named}, keeps_order=True)
-        self.flat = torch.empty(self.layout.elements, dtype=dtype)
+        self.flat = spool.offloaded(self.layout.elements, dtype, folder)
+        self.is_offloaded = folder is not None
+        self.step_size = StepSize()
         self.statistics = statistics
         self.trained = 0
         self.loss = math.nan
+        self.reward: float | None = None
         self.is_idle = False
         """The script has left, so a pending batch was never trained."""
         self.copy_in()
@@ -104,13 +114,13 @@ class AttachedLearner:
     def replace_parameters(self, vector: Tensor | None) -> None:
         if vector is not None:
             self.flat.copy_(vector)
-        self._optimizer.state = fresh_state(self._optimizer)
+        self._tensors.reset_optimizer()
 
     def state(self) -> tuple[int, Mapping[str, Tensor]]:
         return self.trained, self.layout.views(self.flat)
 
     def snapshot(self) -> tuple[int, Mapping[str, Tensor]]:
-        return self.trained, self.layout.views(self.flat.clone())
+        return self.trained, self.layout.views(spool.clone(self.flat, None))
 
     @torch.no_grad()
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
@@ -122,14 +132,14 @@ class AttachedLearner:
     def copy_in(self) -> None:
         """Copy the parameters into the vector."""
         for (_, parameter), view in self._pairs():
-            view.copy_(parameter)
+            if (values := self._tensors.read(parameter)) is not None:
+                view.copy_(values)
 
     @torch.no_grad()
     def write_back(self) -> None:
-        """Copy the vector into the parameters. Unchanged ones are skipped, to keep their precision."""
+        """Copy the vector into the parameters."""
         for (_, parameter), view in self._pairs():
-            if not torch.equal(parameter.to(view.device, view.dtype), view):
-                parameter.copy_(view)
+            self._tensors.write(parameter, view)
 
     def _pairs(self) -> zip[tuple[tuple[str, Tensor], Tensor]]:
         return zip(self._named, self.layout.views(self.flat).values(), strict=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final, TypeAlias
 
@@ -22,8 +22,11 @@ from murmura.swarm.tensors.wire import bytes_of
 
 Shape: TypeAlias = tuple[int, ...]
 Named: TypeAlias = list[tuple[str, Tensor]]
+Read: TypeAlias = Callable[[Tensor], Tensor | None]
+"""Returns all values of a tensor that may be sharded."""
 
 RUNNING_STATISTICS: Final = ("running_mean", "running_var")
+_WRAPPED: Final = ("_orig_mod", "_checkpoint_wrapped_module")
 _SAMPLES: Final = 256
 """Elements compared per frozen tensor. Different base models differ almost everywhere."""
 _COUNT_MAX: Final = 1 << 16
@@ -57,13 +60,30 @@ def running_statistics(model: nn.Module) -> Named:
     return [(name, b) for name, b in named if name.endswith(RUNNING_STATISTICS)]
 
 
-def attached_spec(trained: Named, frozen: Named) -> ScriptModelSpec:
+def idle_adapters(frozen: Named, read: Read) -> dict[str, Tensor]:
+    """Return the frozen LoRA factors whose product is zero, such as those of DPO's reference model."""
+    tensors = dict(frozen)
+    idle: dict[str, Tensor] = {}
+    for name, second in frozen:
+        first = name.replace(".lora_B.", ".lora_A.")
+        if first != name and first in tensors and not _whole(second, read).any():
+            idle |= {first: tensors[first], name: second}
+    return idle
+
+
+def _whole(tensor: Tensor, read: Read) -> Tensor:
+    """If a rank has failed, the caller learns of that afterwards."""
+    values = read(tensor)
+    return torch.zeros(0) if values is None else values
+
+
+def attached_spec(trained: Named, frozen: Named, read: Read = Tensor.detach) -> ScriptModelSpec:
     """Describe a model so that only peers with the same one take part."""
     shapes = {name: tuple(parameter.shape) for name, parameter in trained}
     told = [
         "murmura attached model",
         [[name, list(shape)] for name, shape in shapes.items()],
-        [[name, list(parameter.shape), sample_of(parameter)] for name, parameter in frozen],
+        [[name, list(p.shape), sample_of(_whole(p, read))] for name, p in frozen],
     ]
     lines = ((name, shape) for name, shape in folded(shapes) if len(name) <= TENSOR_NAME_MAX)
     return ScriptModelSpec(
@@ -144,8 +164,8 @@ def _plain_names(tensors: Iterable[tuple[str, Tensor]]) -> Named:
 
 
 def unwrapped(name: str) -> str:
-    """Remove the name components that `torch.compile` and DistributedDataParallel add."""
-    steps = [step for step in name.split(".") if step != "_orig_mod"]
+    """Remove the name components that `torch.compile`, activation checkpointing and DDP add."""
+    steps = [step for step in name.split(".") if step not in _WRAPPED]
     while len(steps) > 1 and steps[0] == "module":  # DistributedDataParallel's
         del steps[0]
     return ".".join(steps)

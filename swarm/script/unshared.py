@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterator
 from types import BuiltinFunctionType, FunctionType
-from typing import Final
+from typing import Any, Final
 
 import torch
 from torch import Tensor, nn
@@ -16,6 +16,7 @@ from torch import Tensor, nn
 from murmura.protocols.fingerprint import MODULE, TENSOR, Fingerprint
 from murmura.swarm.script.attached import named_parameters
 from murmura.swarm.script.identity import Named, sample_of, unwrapped
+from murmura.swarm.script.tensors import FSDP_MODULE, LocalTensors, is_sharded
 from murmura.swarm.tensors.wire import bytes_of
 
 _CHUNK_ELEMENTS: Final = 1 << 22
@@ -46,14 +47,23 @@ class UnsharedState:
     """The part of a model that stays local. Used from the script's thread only.
 
     Args:
-      shared: The tensors that are averaged.
+      shared: The tensors that are averaged, or that have no effect.
     """
 
-    def __init__(self, model: nn.Module, optimizer: torch.optim.Optimizer, shared: Named) -> None:
+    def __init__(
+        self,
+        model: nn.Module,
+        optimizer: torch.optim.Optimizer,
+        shared: Named,
+        tensors: LocalTensors | None = None,
+    ) -> None:
+        self._read = (tensors or LocalTensors(optimizer)).read
         self._model = model
         self._optimizer = optimizer
         self._shared = {tensor for _, tensor in shared}
         self._hashes: dict[str, tuple[object, str]] = {}
+        self._gathered: dict[str, tuple[str, str]] = {}
+        """By sharded tensor: the initial hashes of our shard and of the whole."""
 
     def fingerprint(self, *, skip: Collection[str] = ()) -> Fingerprint:
         """Describe the current state, except for the names in `skip`."""
@@ -85,9 +95,19 @@ class UnsharedState:
 
     def _summary(self, name: str, tensor: Tensor) -> str:
         try:
-            return self._cached_hash(name, tensor)
+            summary = self._sharded_hash if is_sharded(tensor) else self._cached_hash
+            return summary(name, tensor)
         except Exception:  # noqa: BLE001 - tensor subclasses raise anything; training must continue
             return "unreadable"
+
+    @torch.no_grad()
+    def _sharded_hash(self, name: str, tensor: Any) -> str:
+        """Gather a tensor once. After that, our own shard shows whether it has changed."""
+        own = self._cached_hash(name, tensor.to_local())
+        if name not in self._gathered and (whole := self._read(tensor)) is not None:
+            self._gathered[name] = own, _hash(_real_values(whole))
+        initial, of_whole = self._gathered[name]
+        return of_whole if own == initial else own
 
     def _cached_hash(self, name: str, tensor: Tensor) -> str:
         """Hash a tensor, without rereading a large one that shows no sign of change."""
@@ -128,8 +148,10 @@ def _settings(model: nn.Module) -> Iterator[tuple[str, str]]:
     """Yield the classes of leaf modules, and the plain attributes of modules and their configs."""
     configs: set[int] = set()
     for path, module in model.named_modules():
+        if isinstance(module, nn.parallel.DistributedDataParallel):
+            continue
         if next(module.children(), None) is None:
-            yield unwrapped(_join(path, "__class__")), MODULE + type(module).__name__
+            yield unwrapped(_join(path, "__class__")), MODULE + _class_name(module)
         owners: dict[str, object] = {path: module}
         config = vars(module).get("config")
         if id(config) not in configs:
@@ -139,6 +161,12 @@ def _settings(model: nn.Module) -> Iterator[tuple[str, str]]:
             for name, value in _attributes(owner):
                 if (text := _describe(value)) is not None:
                     yield unwrapped(_join(prefix, name)), text
+
+
+def _class_name(module: nn.Module) -> str:
+    """FSDP2 gives a module a subclass of its own class."""
+    kind = type(module)
+    return (kind.__bases__[-1] if kind.__bases__[0].__name__ == FSDP_MODULE else kind).__name__
 
 
 def _attributes(owner: object) -> Iterator[tuple[str, object]]:

@@ -44,6 +44,7 @@ def _of_classifier(run: RunSpec, shape: tuple[int, int, int, int]) -> Forecast:
         memory_bytes=int(vectors * size * parameters),
         activation_bytes_min=activations,
         activation_bytes_max=activations,
+        worker_bytes=0 if run.security.verify else 2 * size * parameters,
     )
 
 
@@ -59,8 +60,9 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     vector = trained_numbers(run) * DTYPE_BYTES[model.dtype]
     weights = footprint.frozen_bytes(model, cut) + vector
     trains = not run.is_zeroth_order  # with a gradient and an optimizer
-    device = weights + trains * int((1 + footprint.optimizer_vectors(run.optimizer)) * vector)
-    device += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
+    worker = weights + trains * vector
+    worker += footprint.temporary_bytes(model, cut) + footprint.buffer_bytes(model)
+    device = worker + trains * int(footprint.optimizer_vectors(run.optimizer) * vector)
     shared = int(_SHARED_VECTORS.get(run.mode, 4.0) * vector) + footprint.copied_bytes(vector)
     shared += footprint.batch_bytes(model, run.training.batch)
     if traits := getattr(run.table, "traits", None):
@@ -86,5 +88,6 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
             host_bytes=max(weights, shared + vector),
             activation_bytes_min=least,
             activation_bytes_max=most,
+            worker_bytes=0 if run.security.verify else worker,
         ),
     )

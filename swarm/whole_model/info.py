@@ -1,9 +1,16 @@
-"""Checks for the modes with a whole model on every peer. Does not import torch."""
+"""Checks and metrics for the modes with a whole model on every peer. Does not import torch."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.mode_info import Metric, NodeOptions
+
+DEVICE_METRICS: Final = (
+    Metric(key="devices", help="Devices that compute at present."),
+    Metric(key="worker_restarts", counts=True, help="Restarts of the further devices' workers."),
+)
 
 
 def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:

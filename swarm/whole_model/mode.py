@@ -33,6 +33,7 @@ from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.learner.pace import Pace
+from murmura.swarm.learner.passes import FurtherDevices
 from murmura.swarm.learner.share import DataShare, claim_of
 from murmura.swarm.learner.task import (
     Batches,
@@ -42,6 +43,7 @@ from murmura.swarm.learner.task import (
     open_task,
     task_without_data,
 )
+from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.presence import Presence
@@ -53,7 +55,7 @@ from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
 from murmura.swarm.whole_model.own_data import adopt_own_data
 from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
-from murmura.swarm.whole_model.setup import initial_state, open_device
+from murmura.swarm.whole_model.setup import initial_state
 
 log = logging.getLogger(__name__)
 
@@ -124,6 +126,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._task: Task | None = None
         self._learner: Learner | None = None
         """The model that this node has built, and trains on its own batches."""
+        self._advice: tuple[str, ...] = ()
         self._loaded_step = 0
         self._score = FinalScore(context.run, context.folder, self._final_model)
         self._initial: InitialState | None = None
@@ -162,16 +165,12 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self, task: Task, batches: Batches, wanted: str, spare_bytes: int | None
     ) -> Learner:
         """On the compute thread. Raises DeviceError."""
-        device = open_device(wanted)
-        return Learner(
-            self._run,
-            task,
-            batches,
-            seed=self._seed,
-            device=device,
-            spare_bytes=spare_bytes,
-            quota=task.quota,
-        )
+        run = self._run
+        learner = open_learner(run, task, batches, wanted, seed=self._seed, spare_bytes=spare_bytes)
+        if idle := idle_gpus(wanted, learner.hosted.device):
+            self._advice = (f"idle GPUs: {', '.join(idle)}; `murmura run --device all` uses them",)
+            log.warning("%s", *self._advice)
+        return learner
 
     async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> Learner:
         compute = resources.compute
@@ -248,6 +247,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """Read the data, claim a partition of it, and open the model. False on failure."""
+        resources.compute.at_close.append(self._end_workers)
         if self._model is not None:
             return True
         self._context.lifecycle.needs_state(self.name, "reading the data")
@@ -369,6 +369,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     # --- leaving ---
 
+    def _end_workers(self) -> None:
+        if self._workers is not None:
+            self._workers.close()
+
     async def _leave_if_interrupted(self, resources: Resources) -> None:
         """Do not wait for the end of a step that the shutdown has interrupted."""
         await resources.compute.interrupted.wait()
@@ -385,6 +389,15 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             await self._presence.withdraw()
 
     # --- status ---
+
+    @property
+    def _workers(self) -> FurtherDevices | None:
+        return self._learner.workers if self._learner is not None else None
+
+    def _devices(self) -> list[str]:
+        """Return the devices that compute at present."""
+        own = [str(self._model.learner.flat.device)] if self._model is not None else []
+        return [*own, *(self._workers.active if self._workers else ())]
 
     def _evaluated(self, evaluation: Evaluation) -> None:
         self._evaluation = evaluation
@@ -441,11 +454,14 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             waiting_for=HALTED if halted else self._waiting_for(),
             problems=tuple(filter(None, problems)),
             diverged=any(divergence),
+            warnings=(*self._advice, *(self._workers.warnings if self._workers else ())),
         )
 
     def detail(self) -> dict[str, Any]:
         return {
-            "device": str(self._model.learner.flat.device) if self._model is not None else None,
+            "device": ",".join(self._devices()) or None,
+            "devices": len(self._devices()),
+            "worker_restarts": self._workers.restarts if self._workers else 0,
             "accuracy": self._evaluation.accuracy if self._evaluation else None,
             "sample": self._sample,
             "taught_sample": self._taught_sample if self._sample else None,

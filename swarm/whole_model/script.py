@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 
@@ -10,6 +11,7 @@ import msgpack
 import trio
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import encode
 from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.resources import Resources
@@ -76,14 +78,23 @@ class ScriptMode(WholeModelMode[ModelT, PeerT]):
 
     def progress(self) -> Progress:
         progress = super().progress()
+        if math.isnan(self._attached.loss):  # the script has not told it
+            progress = dataclasses.replace(progress, loss=None)
         if self._monitor is None:
             return progress
         return dataclasses.replace(progress, warnings=(*progress.warnings, *self._monitor.warnings))
 
+    def detail(self) -> dict[str, Any]:
+        learner, ranks = self._attached, self._attached.step_size.ranks
+        reward = {} if learner.reward is None else {"reward": learner.reward}
+        return super().detail() | {"devices": ranks} | reward
+
     async def _prepare(self, resources: Resources, *, founds: bool) -> bool:
         """The script has already built the model."""
         if self._model is None:
-            self._presence.announce(bytes(msgpack.packb({"partition": 0})))
+            self._presence.announce(
+                bytes(msgpack.packb({"partition": 0, **encode(self._attached.step_size)}))
+            )
             self._model = self._model_of(self._attached)
         return True
 

@@ -22,7 +22,7 @@ from tests.patience import PATIENCE_S
 yaml = pytest.importorskip("yaml")
 
 MANIFESTS: Final = Path(__file__).resolve().parents[2] / "deploy" / "kubernetes"
-OVERLAYS: Final = ("cpu", "gpu", "spot", "first")
+OVERLAYS: Final = ("cpu", "gpu", "multi-gpu", "spot", "first")
 SAVING_S: Final = 5.0
 """What a node may take after its drain."""
 MARGIN_S: Final = 5.0
@@ -244,3 +244,11 @@ def test_kubernetes_would_take_it(rendered: Any, overlay: str) -> None:
 def test_the_default_drain_fits_the_base(rendered: Any) -> None:
     value = float(_environment(rendered("cpu"))["MURMURA_DRAIN_S"]["value"])
     assert value == NodeConfig().drain_s
+
+
+def test_a_pod_with_several_gpus_uses_all_and_has_shared_memory(rendered: Any) -> None:
+    resources = rendered("multi-gpu")
+    (container,) = _pod(resources)["containers"]
+    assert int(container["resources"]["limits"]["nvidia.com/gpu"]) > 1
+    assert _environment(resources)["MURMURA_DEVICE"]["value"] == "all"
+    assert "/dev/shm" in [mount["mountPath"] for mount in container["volumeMounts"]]

@@ -30,7 +30,11 @@ from murmura.protocols.shown import shown
     metavar="N",
     help="Compute threads, as for `murmura run`.",
 )
-@click.option("--device", metavar="DEVICE", help="Compute device: auto, cpu, cuda or cuda:N.")
+@click.option(
+    "--device",
+    metavar="DEVICE",
+    help="Compute device: auto, cpu, cuda, cuda:N, a list of them, or all.",
+)
 @click.option("--data", metavar="PATH", help="Local path of the run's data.")
 @json_option
 @node_options

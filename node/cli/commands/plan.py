@@ -62,7 +62,11 @@ class Bandwidth(click.ParamType[float]):
     metavar="N",
     help="Compute threads, as for `murmura run`.",
 )
-@click.option("--device", metavar="DEVICE", help="Compute device: auto, cpu, cuda or cuda:N.")
+@click.option(
+    "--device",
+    metavar="DEVICE",
+    help="Compute device: auto, cpu, cuda, cuda:N, a list of them, or all.",
+)
 @click.option("--data", metavar="PATH", help="Local path of the run's data.")
 @click.option(
     "--seconds",

@@ -116,3 +116,18 @@ def test_any_text_gives_sizes_or_a_usage_error(text):
     except click.BadParameter:
         return
     assert len(sizes) == text.count(",") + 1
+
+
+@pytest.mark.parametrize("devices", ["cpu,cpu,cpu", "cuda:0,cuda:1,cuda:2"])
+def test_each_further_device_takes_host_memory(monkeypatch, devices):
+    monkeypatch.setattr(forecast, "gpu_memory_bytes", lambda name: 40 * GB * ("cuda" in name))
+    run, several = run_of(Setup()), NodeConfig(device=devices)
+    (part,) = forecast.forecasts(run)
+    one, three = (
+        forecast.least_need(run, part, forecast._machine(config))
+        for config in (NodeConfig(device=devices.partition(",")[0]), several)
+    )
+    assert three.gpu_bytes == one.gpu_bytes
+    assert three.host_bytes > one.host_bytes + 2 * 8 * part.parameters
+    with pytest.raises(ConfigError, match="list fewer"):
+        check_fits(run, several, spare_bytes=one.host_bytes)

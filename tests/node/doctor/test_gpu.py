@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from murmura.node.doctor.gpu import find_gpus, verify_gpus
+from murmura.node.doctor.finding import Finding
+from murmura.node.doctor.gpu import device_choice, find_gpus, verify_gpus
 
 CUDA = "__version__ = '2.13.0'\ncuda: Optional[str] = '13.0'\nhip: Optional[str] = None\n"
 ROCM = "__version__ = '2.13.0'\ncuda: Optional[str] = None\nhip: Optional[str] = '6.4'\n"
@@ -60,3 +61,18 @@ def test_a_check_that_crashes_or_hangs_is_reported(
     )
     assert not finding.ok
     assert message in finding.detail
+
+
+@pytest.mark.parametrize(
+    ("setting", "ok", "detail"),
+    [
+        ("auto", True, "cuda:0; `--device all` would also use cuda:2"),
+        ("all", True, "cuda:0, cuda:2"),
+        ("cuda,cuda:2", True, "cuda:0, cuda:2"),
+        ("cuda:0,cuda:1,cuda:3", False, "missing or not working: cuda:1, cuda:3"),
+    ],
+)
+def test_the_chosen_devices_are_compared_with_those_that_work(setting, ok, detail):
+    checked = [Finding("gpu check", index != 1, "") for index in range(3)]
+    (finding,) = device_choice(setting, checked)
+    assert (finding.ok, finding.detail) == (ok, detail)

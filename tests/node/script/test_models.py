@@ -232,7 +232,7 @@ class CopyingAdam(torch.optim.Adam):
 
 def test_what_is_sharded_or_keeps_a_second_copy_of_the_weights_is_refused_by_name() -> None:
     model = FullyShardedDataParallel(nn.Linear(2, 2))
-    with pytest.raises(ConfigError, match="sharded by FSDP"):
+    with pytest.raises(ConfigError, match="sharded by FSDP1"):
         attach(sgd(model), model=model)
     net = Net(1)
     with pytest.raises(ConfigError, match=r"CopyingAdam cannot take part: it keeps a second copy"):

@@ -1,4 +1,4 @@
-"""A model that several ranks share is refused. The other ranks are played by torch's fake backend."""
+"""Which ranks share a model, and what is refused. The other ranks are played by torch's fake backend."""
 
 import pytest
 import torch
@@ -7,7 +7,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.testing._internal.distributed.fake_pg import FakeStore
 
 import murmura
-from murmura.node.script.ranks import check_single_rank
+from murmura.node.script.ranks import check_single_rank, shared_group
 from tests.node.script.test_attach import make_model
 from tests.node.script.test_habits import alone
 
@@ -29,14 +29,6 @@ def ddp(model, **options):
     return DistributedDataParallel(model, init_sync=False, **options)
 
 
-@pytest.mark.parametrize("is_hidden", [False, True])
-def test_attach_refuses_before_it_opens_the_network(is_hidden, monkeypatch):
-    monkeypatch.delattr("murmura.node.script.attach.join")
-    wrapped = ddp(make_model(1))
-    with pytest.raises(murmura.NodeError, match=REFUSED):
-        murmura.attach(sgd(wrapped), model=wrapped.module if is_hidden else wrapped)
-
-
 def test_the_optimizer_wrapper_refuses_without_seeing_the_model():
     wrapped = ddp(make_model(1))
     with pytest.raises(murmura.NodeError, match=REFUSED):
@@ -48,7 +40,7 @@ def test_a_model_that_is_wrapped_after_attaching_is_refused_at_its_first_step(tm
         optimizer = sgd(model)
         with murmura.attach(optimizer, swarm, model=model):
             _wrapped = ddp(model)
-            with pytest.raises(murmura.NodeError, match=REFUSED):
+            with pytest.raises(murmura.NodeError, match=f"{REFUSED}\n.*after wrapping"):
                 optimizer.step()
 
     alone(tmp_path, body)
@@ -58,3 +50,29 @@ def test_ranks_with_independent_models_are_accepted():
     _other = ddp(make_model(2))
     check_single_rank(sgd(make_model(1)))
     check_single_rank(sgd(ddp(make_model(1), process_group=dist.new_group([0]))))
+
+
+def test_a_wrapper_is_found_from_the_optimizer_alone():
+    wrapped = ddp(make_model(1))
+    assert shared_group(sgd(wrapped.module)) is dist.group.WORLD
+    assert shared_group(sgd(make_model(2))) is None
+    model = wrapped.module
+    del wrapped
+    assert shared_group(sgd(model)) is None
+
+
+def test_ranks_on_several_machines_are_refused(monkeypatch):
+    monkeypatch.setenv("LOCAL_WORLD_SIZE", "1")
+    wrapped = ddp(make_model(1))
+    with pytest.raises(murmura.NodeError, match="on several machines"):
+        murmura.attach(sgd(wrapped), model=wrapped)
+
+
+def test_fsdp1_is_refused_by_name_when_a_trainer_hides_it():
+    class FullyShardedDataParallel(torch.nn.Sequential):
+        process_group = dist.group.WORLD
+
+    model = make_model(1)
+    _wrapped = FullyShardedDataParallel(model)
+    with pytest.raises(murmura.NodeError, match="FSDP1"):
+        murmura.attach(sgd(model), model=model)

@@ -148,3 +148,20 @@ def test_shards_that_a_script_has_set_up_stay_disjoint():
     shards = [torch.utils.data.DistributedSampler(range(12), 2, rank) for rank in range(2)]
     reseed(shards[1], 7)
     assert sorted([*shards[0], *shards[1]]) == list(range(12))
+
+
+@pytest.mark.parametrize("kind", ["plain", "distributed", "accelerate"])
+def test_orders_differ_by_peer_and_by_rank(kind):
+    def order(seed, rank):
+        torch.manual_seed(0)
+        sampler = DistributedSampler(ROWS, 2, rank) if kind == "distributed" else None
+        loader = DataLoader(ROWS, batch_size=4, sampler=sampler, shuffle=sampler is None)
+        if kind == "accelerate":
+            prepare = pytest.importorskip("accelerate.data_loader").prepare_data_loader
+            loader = prepare(loader, num_processes=2, process_index=rank, use_seedable_sampler=True)
+        assert reseed(loader, seed, rank, 2)
+        return tuple(torch.cat(list(loader)).tolist())
+
+    assert len({order(seed, rank) for seed in (0, 5) for rank in (0, 1)}) == 4
+    if kind != "plain":
+        assert sorted(order(5, 0) + order(5, 1)) == ROWS

@@ -151,3 +151,19 @@ def test_a_trainer_that_resumes_is_the_same_peer_and_goes_on_from_its_checkpoint
     assert seen == [(seen[0][0], 4), (seen[0][0], 4)]
     written = {path.name for path in (tmp_path / "out").rglob("*")}
     assert not written & {"identity.key", "runs", "lock"}
+
+
+def test_a_trainer_that_finds_the_run_finished_keeps_its_final_model(tmp_path):
+    model = llama(1)
+
+    def body(swarm):
+        class Ending(transformers.TrainerCallback):
+            def on_train_begin(self, *_, optimizer, **__):
+                while not callback.attached.finished:
+                    optimizer.step()
+
+        callback = murmura.TrainerCallback(swarm)
+        trainer(model, callback, tmp_path / "t", Ending()).train()
+
+    play(tmp_path, run_of(model, murmura.DiLoCo(), 2), body)
+    torch.testing.assert_close(model.state_dict(), llama(1).state_dict(), rtol=0, atol=0)

@@ -23,10 +23,10 @@ from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.hosting.schedule import exact_cos
 from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.measure import measure
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.tensors.wire import bytes_of, to_wire
+from murmura.swarm.whole_model.measure import measure
 from tests.attacks.test_defaults import EARLIER, assert_one_model, attacked
 
 pytestmark = pytest.mark.trio

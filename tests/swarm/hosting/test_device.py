@@ -6,7 +6,9 @@ import pytest
 import torch
 
 from murmura.swarm.hosting import device
+from murmura.swarm.hosting.device_names import setting_problem
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.learner.workers.opening import idle_gpus
 
 
 @pytest.fixture
@@ -50,3 +52,42 @@ def test_a_missing_device_is_named(selected, message):
 @pytest.mark.parametrize("gpus", [1])
 def test_the_check_leaves_a_margin_for_bfloat16(selected):
     assert 0 < device.check_device("cuda:0") < device._ERROR_MAX / 4
+
+
+@pytest.mark.parametrize(
+    ("gpus", "wanted", "found"),
+    [
+        (0, "all", ["cpu"]),
+        (3, "all", ["cuda:0", "cuda:1", "cuda:2"]),
+        (3, "auto", ["cuda:0"]),
+        (3, "cuda:2, cuda", ["cuda:2", "cuda:0"]),
+        (3, "cpu,cpu", ["cpu", "cpu"]),
+    ],
+)
+def test_of_several_devices_only_the_first_is_opened_here(selected, wanted, found):
+    assert device.find_devices(wanted) == found
+    assert selected == ([] if found[0] == "cpu" else found[:1])
+
+
+@pytest.mark.parametrize("gpus", [3])
+def test_only_auto_reports_idle_gpus(selected):
+    assert idle_gpus("auto", torch.device("cuda:0")) == ["cuda:1", "cuda:2"]
+    assert (
+        idle_gpus("cuda:0", torch.device("cuda:0")) == idle_gpus("auto", torch.device("cpu")) == []
+    )
+    with pytest.raises(DeviceError, match="asks for cuda:3"):
+        device.find_devices("cuda:0,cuda:3")
+
+
+@pytest.mark.parametrize(
+    ("setting", "problem"),
+    [
+        ("cuda,cuda:0", "twice"),
+        ("cpu,cuda:0", "not both"),
+        ("cuda:0,", "must be"),
+        ("auto,cpu", "must be"),
+        ("0,1", "cuda:0,cuda:1"),
+    ],
+)
+def test_a_wrong_list_of_devices_is_explained(setting, problem):
+    assert problem in setting_problem(setting)

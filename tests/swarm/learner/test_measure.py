@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.learner import measure as module
 from murmura.swarm.learner.task import open_task
+from murmura.swarm.whole_model import measure as module
 from tests.swarm.learner.test_learner import PLAIN
 
 

@@ -11,19 +11,30 @@ from torch import Tensor
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.device import describe_device, find_device
+from murmura.swarm.hosting.device import describe_device
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.task import Batch, Batches, open_task
+from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.measuring import Measured, rate
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:
     """Yield this machine's samples per second on the run's data. Raises DataError, DeviceError."""
-    device = find_device(device)
     task = open_task(run, path=path)
     batches = task.batches(0, salt=b"bench")
-    learner = Learner(run, task, batches, seed=run.seed, device=device)
+    learner = open_learner(run, task, batches, device, seed=run.seed, spare_bytes=None)
+    try:
+        samples_per_s = _samples_per_s(run, learner, seconds)
+        devices = [str(learner.hosted.device), *(learner.workers.active if learner.workers else ())]
+    finally:
+        if learner.workers is not None:
+            learner.workers.close()
+    where = "" if devices == ["cpu"] else f" on {', '.join(map(describe_device, devices))}"
+    yield Measured(f"whole model{where}", samples_per_s, "samples/s")
+
+
+def _samples_per_s(run: RunSpec, learner: Learner, seconds: float) -> float:
     step: Callable[[], object] = learner.train_batch
     if run.is_zeroth_order:
         step = functools.partial(_two_forward_passes, learner, spool.clone(learner.flat, None))
@@ -32,11 +43,7 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     if samples < run.training.batch:
         step_s = 0.0 if run.is_zeroth_order else min(trained_s, _step_s(learner))
         trained_s = (trained_s - step_s) * run.training.batch / samples + step_s
-    yield Measured(
-        f"whole model on {describe_device(device)}" if device != "cpu" else "whole model",
-        run.training.batch / trained_s,
-        "samples/s",
-    )
+    return run.training.batch / trained_s
 
 
 def _two_forward_passes(learner: Learner, origin: Tensor) -> None:
@@ -52,7 +59,8 @@ def _samples_within(
 
     A full batch of a large model may take minutes.
     """
-    samples, batches = 1, learner.batches
+    batches, devices = learner.batches, 1 + len(learner.workers.active if learner.workers else ())
+    samples = min(batch, devices)
     while samples < batch:
         learner.batches = _first(batches, samples)
         step()  # warm up: the first step of a size selects kernels

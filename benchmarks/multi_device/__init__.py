@@ -1,0 +1,1 @@
+"""A machine with several devices as one peer."""

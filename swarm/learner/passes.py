@@ -1,0 +1,96 @@
+"""The forward and backward passes of one device over a batch, or over its share of one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Protocol
+
+import torch
+from torch import Tensor, nn
+
+from murmura.protocols.errors import LocalProtocolError
+from murmura.swarm.hosting.device import precision
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner.batch import Batch
+from murmura.swarm.learner.microbatches import Microbatches
+
+
+class NoOptimizer:
+    """Takes the optimizer's place, and none of its memory, where a model takes no steps."""
+
+    def __init__(self, parameters: Tensor, decayed_elements: int) -> None:
+        pass
+
+    def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
+        raise LocalProtocolError("this model has no inner optimizer")
+
+    def vectors(self) -> Mapping[str, Tensor]:
+        return {}
+
+    def scalars(self) -> Mapping[str, Tensor]:
+        return {}
+
+
+class Passes:
+    """Computes in microbatches that fit the device.
+
+    Args:
+      loss: returns the mean over a microbatch.
+    """
+
+    def __init__(
+        self,
+        hosted: HostedModule,
+        microbatches: Microbatches,
+        loss: Callable[[nn.Module, Batch], Tensor],
+    ) -> None:
+        self.hosted, self.microbatches, self._loss = hosted, microbatches, loss
+
+    def compute(self, share: Batch, samples: int, *, gradient: bool) -> float:
+        """Return a share's part of the mean loss over a batch of this many samples.
+
+        With `gradient`, also accumulate its gradient. Raises torch.OutOfMemoryError.
+        """
+        if not len(share.x):
+            return 0.0
+        work = self._differentiate if gradient else self._evaluate
+        return self.microbatches.retrying(lambda: work(self._losses(share, samples)))
+
+    def _differentiate(self, losses: Iterator[Tensor]) -> float:
+        values = []
+        try:
+            for loss in losses:
+                self.hosted.backpropagate(loss)
+                values.append(loss.detach())
+        except BaseException:
+            self.hosted.reset_gradient()
+            raise
+        return float(sum(torch.stack(values).tolist()))
+
+    @torch.no_grad()
+    def _evaluate(self, losses: Iterator[Tensor]) -> float:
+        return sum(map(float, losses))
+
+    def _losses(self, share: Batch, samples: int) -> Iterator[Tensor]:
+        hosted = self.hosted
+        for part in self.microbatches.split(share):
+            with precision(hosted.device):
+                loss = self._loss(hosted.module, part.to(hosted.device))
+            yield loss * (len(part.x) / samples)
+
+
+class FurtherDevices(Protocol):
+    """Devices that compute shares of a learner's batches; see `swarm.learner.workers`."""
+
+    active: tuple[str, ...]
+    """Those that compute at present."""
+    restarts: int
+    warnings: tuple[str, ...]
+
+    def compute(self, own: Passes, batch: Batch, *, gradient: bool) -> float:
+        """Like `Passes.compute` for the whole batch. The learner's accumulator receives the sum."""
+        ...
+
+    def close(self) -> None:
+        """Release the devices until the next batch."""
+        ...

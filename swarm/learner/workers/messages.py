@@ -1,0 +1,74 @@
+"""What a learner sends to its workers, as plain data."""
+
+from __future__ import annotations
+
+from dataclasses import astuple, dataclass, replace
+from typing import Any, Self
+
+import msgpack
+import torch
+from torch import Tensor
+
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.spec import run_from_plain
+from murmura.swarm.learner.batch import Batch, ExampleBatch
+from murmura.swarm.models.classifier import SampleShape
+from murmura.swarm.tensors.wire import bytes_of
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """All that a worker needs to build the learner's model. It never reads the data."""
+
+    run: RunSpec
+    seed: int
+    sample_shape: SampleShape | None
+    """Of a classifier."""
+    spare_bytes: int | None
+    """Host memory for one device's activations."""
+    threads: int
+
+    def to_plain(self) -> dict[str, Any]:
+        model = self.run.model
+        return {
+            "run": self.run.canonical_bytes(),
+            "model_folder": model.folder if isinstance(model, HuggingFaceSpec) else "",
+            "seed": str(self.seed),  # may not fit in 64 bits
+            "sample_shape": self.sample_shape and astuple(self.sample_shape),
+            "spare_bytes": self.spare_bytes,
+            "threads": self.threads,
+        }
+
+    @classmethod
+    def from_plain(cls, plain: dict[str, Any]) -> Self:
+        run, shape = run_from_plain(msgpack.unpackb(plain["run"])), plain["sample_shape"]
+        if isinstance(run.model, HuggingFaceSpec):
+            run = replace(run, model=replace(run.model, folder=plain["model_folder"]))
+        return cls(
+            run=run,
+            seed=int(plain["seed"]),
+            sample_shape=shape and SampleShape(*shape),
+            spare_bytes=plain["spare_bytes"],
+            threads=plain["threads"],
+        )
+
+
+def batch_to_plain(batch: Batch) -> list[Any]:
+    tokens_max = batch.tokens_max if isinstance(batch, ExampleBatch) else None
+    return [_to_plain(batch.x), _to_plain(batch.y), tokens_max]
+
+
+def batch_from_plain(plain: list[Any]) -> Batch:
+    x, y, tokens_max = _from_plain(*plain[0]), _from_plain(*plain[1]), plain[2]
+    return Batch(x, y) if tokens_max is None else ExampleBatch(x, y, tokens_max)
+
+
+def _to_plain(tensor: Tensor) -> list[Any]:
+    raw = bytes_of(tensor) if tensor.numel() else b""
+    return [str(tensor.dtype).removeprefix("torch."), list(tensor.shape), raw]
+
+
+def _from_plain(name: str, shape: list[int], raw: bytes) -> Tensor:
+    dtype = getattr(torch, name)
+    flat = torch.frombuffer(bytearray(raw), dtype=dtype) if raw else torch.empty(0, dtype=dtype)
+    return flat.view(shape)

@@ -1,0 +1,56 @@
+"""Builds a learner on the devices that the operator has chosen. Used on the compute thread."""
+
+from __future__ import annotations
+
+import logging
+
+import torch
+
+from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.device import describe_device, find_devices, gpus
+from murmura.swarm.hosting.device_names import ALL
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import Batches, Task
+from murmura.swarm.learner.workers.messages import Setup
+from murmura.swarm.learner.workers.pool import Workers
+
+log = logging.getLogger(__name__)
+
+
+def open_learner(
+    run: RunSpec, task: Task, batches: Batches, wanted: str, *, seed: int, spare_bytes: int | None
+) -> Learner:
+    """Return a learner whose workers, if any, are ready. Raises DeviceError.
+
+    Args:
+      wanted: the setting `device`. `all` leaves out GPUs that fail; listed devices must work.
+      spare_bytes: host memory for the activations of all devices.
+    """
+    first, *further = devices = find_devices(wanted)
+    log.info("computing on %s", ", ".join(map(describe_device, devices)))
+    workers, spare_bytes = None, spare_bytes and spare_bytes // len(devices)
+    if further:
+        threads = torch.get_num_threads() if first == "cpu" else 1
+        shape = task.sample_shape
+        setup = Setup(
+            run=run, seed=seed, sample_shape=shape, spare_bytes=spare_bytes, threads=threads
+        )
+        workers = Workers(setup, further)
+    try:
+        learner = Learner(
+            run, task, batches,
+            seed=seed, device=first, spare_bytes=spare_bytes, quota=task.quota, workers=workers,
+        )  # fmt: skip
+        if workers is not None:
+            workers.wait_until_ready(learner.passes, required=wanted != ALL)
+    except BaseException:
+        if workers is not None:
+            workers.close()
+        raise
+    return learner
+
+
+def idle_gpus(wanted: str, device: torch.device) -> list[str]:
+    """Return the GPUs that `auto` has not tried, because it chose this device."""
+    found = gpus() if wanted == "auto" and device.type != "cpu" else []
+    return found[(device.index or 0) + 1 :]

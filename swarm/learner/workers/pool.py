@@ -1,0 +1,125 @@
+"""Shares each batch with the workers, and replaces them when one fails."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.learner.batch import Batch
+from murmura.swarm.learner.passes import Passes
+from murmura.swarm.learner.workers.messages import Setup, batch_to_plain
+from murmura.swarm.learner.workers.shares import Shares
+from murmura.swarm.learner.workers.team import Team, WorkerError
+
+log = logging.getLogger(__name__)
+
+FAILURES_MAX: Final = 3
+"""A device is given up after this many failures."""
+_FORGIVEN_BATCHES: Final = 1000
+"""Failures are forgotten after this many batches without one."""
+
+
+class Workers:
+    """The `FurtherDevices` of a learner. Used on the compute thread; any thread may read the status.
+
+    The workers start at once, so that they load the model while the learner does. After a failure,
+    the learner computes alone until new ones are ready.
+    """
+
+    def __init__(self, setup: Setup, devices: Sequence[str]) -> None:
+        self._setup, self._devices = setup, list(devices)
+        self._team: Team | None = None
+        self._shares = Shares(1)
+        self._failures = Counter[str | None]()
+        self._batches = 0
+        """Since the last failure."""
+        self.active: tuple[str, ...] = ()
+        self.restarts = 0
+        self.warnings: tuple[str, ...] = ()
+        self._restart()
+
+    def wait_until_ready(self, own: Passes, *, required: bool) -> None:
+        """Wait for the first workers. If they are `required`, a failure raises DeviceError."""
+        while self._devices and not self.active:
+            try:
+                self._connect(own, waits=True)
+            except WorkerError as error:
+                self.close()
+                if required:
+                    raise DeviceError(str(error)) from None
+                self._give_up(error)
+
+    def compute(self, own: Passes, batch: Batch, *, gradient: bool) -> float:
+        try:
+            if self._devices and (team := self._connect(own, waits=False)):
+                return self._together(team, own, batch, gradient)
+        except WorkerError as error:
+            self._failed(error)
+            own.hosted.reset_gradient()
+        except BaseException:
+            self.close()  # the workers are in the middle of a batch
+            own.hosted.reset_gradient()
+            raise
+        return own.compute(batch, len(batch.x), gradient=gradient)
+
+    def close(self) -> None:
+        """End the workers. The next batch starts new ones."""
+        team, self._team, self.active = self._team, None, ()
+        if team is not None:
+            team.close()
+
+    def _connect(self, own: Passes, *, waits: bool) -> Team | None:
+        """Return the team if it is ready to compute."""
+        team = self._team = self._team or Team(self._setup, self._devices)
+        if not team.is_connected and (waits or team.has_answered()):
+            team.connect(own.hosted.device)
+            self.active, self._shares = tuple(self._devices), Shares(1 + len(self._devices))
+            log.info("workers ready: devices=%s", ",".join(self.active))
+        return team if team.is_connected else None
+
+    def _together(self, team: Team, own: Passes, batch: Batch, gradient: bool) -> float:
+        costs, samples = batch.costs(), len(batch.x)
+        rows = self._shares.divide(costs)
+        job = {"samples": samples, "gradient": gradient, "training": own.hosted.module.training}
+        jobs = [job | {"share": batch_to_plain(batch.take(theirs))} for theirs in rows[1:]]
+        team.assign(own.hosted.in_use, jobs)
+        started_s = time.perf_counter()
+        loss = own.compute(batch.take(rows[0]), samples, gradient=gradient)
+        seconds, answers = time.perf_counter() - started_s, team.answers()
+        if gradient:
+            team.add_gradients(own.hosted.gradient())
+            loads = [sum(costs[row] for row in share) for share in rows]
+            self._shares.measured(loads, [seconds, *(answer["seconds"] for answer in answers)])
+        self._batches += 1
+        return loss + sum(float(answer["loss"]) for answer in answers)
+
+    def _failed(self, error: WorkerError) -> None:
+        self.close()
+        if self._batches >= _FORGIVEN_BATCHES:
+            self._failures.clear()
+        self._failures[error.device] += 1
+        self._batches = 0
+        if self._failures[error.device] >= FAILURES_MAX:
+            self._give_up(error)
+        else:
+            log.warning("restarting the workers: %s", error)
+        self.restarts += bool(self._devices)
+        self._restart()
+
+    def _give_up(self, error: WorkerError) -> None:
+        lost = [error.device] if error.device else list(self._devices)
+        for device in lost:
+            self._devices.remove(device)
+        del self._failures[error.device]
+        self.warnings += (f"{error}; not using {', '.join(lost)} until the node restarts",)
+        log.warning("%s", self.warnings[-1])
+
+    def _restart(self) -> None:
+        if self._devices:
+            with suppress(WorkerError):  # the next batch tries again, and counts the failure
+                self._team = Team(self._setup, self._devices)

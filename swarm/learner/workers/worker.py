@@ -1,0 +1,61 @@
+"""A worker's copy of the model, and its answers to the learner's messages."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import torch
+
+from murmura.swarm.hosting.channel import Channel, Message
+from murmura.swarm.hosting.device import find_device
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner.microbatches import Microbatches
+from murmura.swarm.learner.passes import NoOptimizer, Passes
+from murmura.swarm.learner.task import TextTask, classification_loss
+from murmura.swarm.learner.workers.group import Group
+from murmura.swarm.learner.workers.messages import Setup, batch_from_plain
+from murmura.swarm.models.registry import build_whole
+
+
+class Worker:
+    """Checks its device and loads the model, and then says that it is ready."""
+
+    _group: Group
+
+    def __init__(self, channel: Channel, start: Message) -> None:
+        self._channel, self._start = channel, start
+        self._passes = _load(Setup.from_plain(start["setup"]), find_device(start["device"]))
+        torch.seed()  # for dropout masks of its own
+        channel.send("ready")
+
+    def handle(self, message: Message) -> None:
+        hosted, start = self._passes.hosted, self._start
+        match message["kind"]:
+            case "connect":
+                folder = Path(start["folder"])
+                self._group = Group(folder, start["rank"], start["ranks"], hosted.device)
+            case "compute":
+                self._group.broadcast(hosted.flat)
+                self._compute(message)
+            case "reduce":
+                self._group.reduce(hosted.gradient())
+                hosted.reset_gradient()
+
+    def _compute(self, message: Message) -> None:
+        started_s, share = time.perf_counter(), batch_from_plain(message["share"])
+        self._passes.hosted.module.train(message["training"])
+        loss = self._passes.compute(share, message["samples"], gradient=message["gradient"])
+        self._channel.send("computed", loss=loss, seconds=time.perf_counter() - started_s)
+
+
+def _load(setup: Setup, device: str) -> Passes:
+    run = setup.run
+    if setup.sample_shape is None:
+        task = TextTask(run, None)
+        module, at_once = task.build(setup.seed), task.at_once
+    else:
+        module, at_once = build_whole(run.model, setup.sample_shape, setup.seed), None
+    hosted = HostedModule(module, NoOptimizer, device=device)
+    loss = task.loss if setup.sample_shape is None else classification_loss
+    return Passes(hosted, Microbatches(run, hosted, at_once, setup.spare_bytes), loss)

@@ -1,0 +1,126 @@
+"""docs/gpu.md, with CPU processes in place of GPUs, and the TRL examples."""
+
+import json
+import shutil
+import subprocess
+
+import pytest
+
+from tests.journeys.machine import LOOPBACK
+from tests.journeys.pages import commands
+from tests.journeys.steps import (
+    edit_run_file,
+    finish,
+    stop,
+    write_chat_model,
+    write_letters,
+    write_model,
+)
+
+pytestmark = pytest.mark.process
+
+PAGE = "docs/gpu.md"
+LOCAL = f" --listen {LOOPBACK}"
+
+
+@pytest.fixture
+def isolated():
+    """A prefix that runs a command in one new network namespace: torchrun listens on all interfaces."""
+    if not all(map(shutil.which, ("unshare", "nsenter", "ip"))):
+        pytest.skip("needs unshare, nsenter and ip")
+    holding = "unshare", "-rn", "sh", "-c", "ip link set lo up && echo ready && exec cat"
+    with subprocess.Popen(holding, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        if holder.stdout.readline() != b"ready\n":
+            pytest.skip("no network namespaces here")
+        yield f"nsenter -t {holder.pid} -U -n --preserve-credentials "
+
+
+def adapters_of(machines):
+    return {(m.home / "adapter" / "adapter_model.safetensors").read_bytes() for m in machines}
+
+
+@pytest.mark.journey
+def test_a_daemon_with_two_devices_trains_with_an_ordinary_one(machines):
+    join, status = commands(PAGE, "Several GPUs as one peer")
+    write_letters(machines[0])
+    machines[0].run("murmura new letters > run.toml")
+    edit_run_file(machines[0], steps=40, peers_to_start=2)
+    founder = machines[0].start("murmura run run.toml --share-text")
+    joiner = machines[1].start(join.replace("all", "cpu,cpu"), founder.invite())
+    finish(founder, joiner)
+    assert machines[1].training()["steps_trained"] > 0
+    assert "cpu,cpu" in machines[1].attempt(status).stdout
+    stop(joiner, founder)
+
+
+@pytest.mark.parametrize(
+    "launcher",
+    [
+        pytest.param(
+            "python -m torch.distributed.run --nproc-per-node 2", marks=pytest.mark.journey
+        ),
+        "python -m accelerate.commands.launch --multi_gpu --num_processes 2",
+    ],
+    ids=["torchrun", "accelerate"],
+)
+def test_two_ranks_and_one_process_end_with_one_adapter(machines, isolated, launcher):
+    save, start, join = commands(PAGE, "Scripts under torchrun")
+    for index, (machine, name) in enumerate(zip(machines, ("mine", "theirs"), strict=True)):
+        write_model(machine)
+        write_letters(machine)[index].rename(machine.home / f"{name}.txt")
+        machine.run(save)
+    start = start.replace("torchrun --nproc-per-node 2", launcher)
+    short = f" --steps 30 --context 32{LOCAL}"
+    first = machines[0].start(isolated + start + short)
+    second = machines[1].start(isolated + join + short, first.invite())
+    assert [first.wait(), second.wait()] == [0, 0]
+    assert first.text.count("other peers can join") == 1
+    assert "differs in" not in first.text + second.text
+    assert len(adapters_of(machines)) == 1
+
+
+def answer_loss(base, answer, adapter=None):
+    from peft import PeftModel
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    turns = [{"role": "user", "content": "Hello 1"}, {"role": "assistant", "content": answer}]
+    x = AutoTokenizer.from_pretrained(base).apply_chat_template(turns, return_tensors="pt")
+    model = AutoModelForCausalLM.from_pretrained(base)
+    model = PeftModel.from_pretrained(model, adapter) if adapter else model
+    return model(x["input_ids"], labels=x["input_ids"]).loss.item()
+
+
+def train_with_trl(machines, isolated, steps, file, row, options):
+    """The founder has two ranks."""
+    pytest.importorskip("trl")
+    save, start, join = steps
+    for machine in machines:
+        base = write_chat_model(machine)
+        rows = (json.dumps({"prompt": f"Hello {n}", **row}) + "\n" for n in range(64))
+        (machine.home / file).write_text("".join(rows))
+        machine.run(save)
+    start = start.replace("python", "python -m torch.distributed.run --nproc-per-node 2")
+    first = machines[0].start(isolated + start + options + LOCAL)
+    second = machines[1].start(isolated + join + options + LOCAL, first.invite())
+    assert [first.wait(), second.wait()] == [0, 0]
+    assert len(adapters_of(machines)) == 1
+    return base, machines[0].home / "adapter", second.text
+
+
+def test_dpo_peers_end_with_one_adapter_that_prefers_the_chosen_answer(machines, isolated):
+    steps = commands("docs/tutorial-attach.md", "Preferences and rewards")[:3]
+    row = {"chosen": "the apples are ripe", "rejected": "geese fly south"}
+    options = " --steps 20 --rate 1e-2"
+    base, adapter, _ = train_with_trl(machines, isolated, steps, "pairs.jsonl", row, options)
+    gains = {
+        k: answer_loss(base, text) - answer_loss(base, text, adapter) for k, text in row.items()
+    }
+    assert gains["chosen"] > gains["rejected"] + 0.01
+
+
+def test_grpo_peers_end_with_one_adapter_that_rewards_have_moved(machines, isolated):
+    steps = commands("docs/tutorial-attach.md", "Preferences and rewards")[3:]
+    row, options = {"answer": "the apples are ripe"}, " --steps 10 --tokens 8 --rate 1e-2"
+    base, adapter, text = train_with_trl(machines, isolated, steps, "prompts.jsonl", row, options)
+    assert "'reward'" in text
+    assert answer_loss(base, row["answer"], adapter) != answer_loss(base, row["answer"])

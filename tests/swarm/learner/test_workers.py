@@ -1,0 +1,191 @@
+"""A learner with real worker processes, compared with one that computes alone."""
+
+import os
+import signal
+import sys
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import torch
+from hypothesis import given
+from hypothesis import strategies as st
+
+from murmura.node.run.file import read_run_file
+from murmura.swarm.hosting.errors import DeviceError, StepInterruptedError
+from murmura.swarm.learner.task import open_task
+from murmura.swarm.learner.workers import pool, team
+from murmura.swarm.learner.workers.opening import open_learner
+from murmura.swarm.learner.workers.shares import Shares
+from tests.patience import PATIENCE_S
+from tests.swarm.learner.test_learner import RUN
+
+
+@given(st.lists(st.integers(1, 500), max_size=40), st.integers(1, 8))
+def test_every_row_has_one_device_and_the_loads_differ_by_at_most_a_row(costs, devices):
+    shares = Shares(devices).divide(costs)
+    assert sorted(row for share in shares for row in share) == list(range(len(costs)))
+    loads = [sum(costs[row] for row in share) for share in shares]
+    assert max(loads) - min(loads) <= max(costs, default=0)
+
+
+def test_shares_follow_the_speeds_also_after_a_device_has_had_no_rows():
+    shares = Shares(2)
+    for speeds, expected in (((3, 1), [12, 4]), ((1000, 1), [16, 0]), ((1, 1), [8, 8])):
+        seen = []
+        for _ in range(200):
+            seen.append(loads := [len(rows) for rows in shares.divide([1] * 16)])
+            shares.measured(loads, [n / speed for n, speed in zip(loads, speeds, strict=True)])
+        assert sorted(seen[100:])[50] == expected
+
+
+@pytest.fixture
+def learner_on():
+    opened = []
+
+    def open_on(devices, run=RUN, **options):
+        task = open_task(run, **options)
+        batches = task.batches(0, salt=b"")
+        opened.append(open_learner(run, task, batches, devices, seed=1, spare_bytes=None))
+        return opened[-1]
+
+    yield open_on
+    for learner in opened:
+        if learner.workers:
+            pids = pids_of(learner)
+            learner.workers.close()
+            assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
+
+
+def pids_of(learner):
+    current = learner.workers._team
+    return [worker.process.pid for worker in current._processes] if current else []
+
+
+def step_alike(learner, reference):
+    expected = reference.train_batch().loss
+    assert learner.train_batch().loss == pytest.approx(expected, rel=1e-4)
+    torch.testing.assert_close(learner.flat, reference.flat, rtol=0, atol=1e-5)
+
+
+def wait_for_workers(learner):
+    deadline_s = time.monotonic() + PATIENCE_S
+    while not learner.workers.active:
+        assert time.monotonic() < deadline_s
+        learner.score(learner.flat, learner.batches(0))
+        time.sleep(0.05)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("batch", [1, 11])
+def test_three_devices_take_the_steps_of_one(learner_on, batch):
+    run = replace(RUN, training=replace(RUN.training, batch=batch))
+    learner, reference = learner_on("cpu,cpu,cpu", run), learner_on("cpu", run)
+    for _ in range(4):
+        step_alike(learner, reference)
+    other, rows = reference.flat.detach() * 2, learner.batches(9)
+    assert learner.score(other, rows) == pytest.approx(reference.score(other, rows), rel=1e-5)
+    for each in (learner, reference):
+        each.replace_parameters(other)
+    step_alike(learner, reference)
+    assert (learner.workers.active, learner.workers.restarts) == (("cpu", "cpu"), 0)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("bits", [0, 16, 4], ids=["full", "lora", "qlora"])
+def test_two_devices_compute_the_gradient_and_validation_loss_of_one(learner_on, tmp_path, bits):
+    from tests.node.test_huggingface import write_run
+    from tests.swarm.huggingface.folders import make_folder
+
+    make_folder(tmp_path / "model", hidden_size=64)
+    run = read_run_file(write_run(tmp_path, "collective", rank=4 if bits else 0))
+    run = replace(run, model=replace(run.model, base_bits=bits)) if bits else run
+    learner, reference = (learner_on(names, run, kept_in=tmp_path) for names in ("cpu,cpu", "cpu"))
+    reference.train_batch()
+    moved = reference.flat.detach().clone()
+    assert learner.evaluate_on(moved).loss == pytest.approx(reference.evaluate().loss, rel=1e-5)
+    learner.replace_parameters(moved)
+    ours, theirs = (each._differentiate(each.batches(1)) for each in (learner, reference))
+    torch.testing.assert_close(ours, theirs, rtol=1e-4, atol=1e-6)
+    assert (learner.workers.active, learner.workers.restarts) == (("cpu",), 0)
+
+
+@pytest.mark.process
+@pytest.mark.guard
+def test_a_worker_that_dies_at_any_point_costs_no_step_and_is_given_up_in_the_end(
+    learner_on, monkeypatch
+):
+    learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
+    for failures, point in enumerate(("assign", "answers", "add_gradients"), 1):
+        wait_for_workers(learner)
+        step_alike(learner, reference)
+        current, (pid,) = learner.workers._team, pids_of(learner)
+
+        def dying(*arguments, pid=pid, call=getattr(current, point)):  # noqa: B008
+            os.kill(pid, signal.SIGKILL)
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+            return call(*arguments)
+
+        monkeypatch.setattr(current, point, dying)
+        step_alike(learner, reference)
+        assert learner.workers.active == ()
+        assert bool(pids_of(learner)) == (failures < pool.FAILURES_MAX)
+    (warning,) = learner.workers.warnings
+    assert "signal 9" in warning
+    assert learner.workers.restarts == pool.FAILURES_MAX - 1
+    step_alike(learner, reference)
+
+
+@pytest.mark.process
+def test_a_frozen_worker_is_replaced(learner_on, monkeypatch):
+    learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
+    os.kill(*pids_of(learner), signal.SIGSTOP)
+    with monkeypatch.context() as patch:
+        patch.setattr(team, "STALLED_S", 0.5)
+        step_alike(learner, reference)
+    wait_for_workers(learner)
+    step_alike(learner, reference)
+    assert learner.workers.restarts == 1
+
+
+@pytest.mark.process
+def test_the_learner_recovers_from_a_lack_of_memory_and_from_an_interruption(learner_on):
+    learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
+    loss = learner.passes._loss
+
+    def small(module, batch):
+        if len(batch.x) > 2:
+            raise torch.OutOfMemoryError("out of memory")
+        return loss(module, batch)
+
+    def interrupted(module, batch):
+        raise StepInterruptedError
+
+    learner.passes._loss = interrupted
+    with pytest.raises(StepInterruptedError):
+        learner.train_batch()
+    assert pids_of(learner) == []
+    learner.passes._loss = small
+    wait_for_workers(learner)
+    step_alike(learner, reference)
+    assert (learner.workers.active, learner.workers.restarts) == (("cpu",), 0)
+
+
+@pytest.mark.process
+def test_a_listed_device_must_work_but_all_leaves_it_out(learner_on, monkeypatch):
+    monkeypatch.setattr(
+        "murmura.swarm.learner.workers.opening.find_devices", lambda _: ["cpu", "cuda:999"]
+    )
+    monkeypatch.setattr("murmura.swarm.learner.workers.opening.describe_device", str)
+    with pytest.raises(DeviceError, match="worker on cuda:999 failed: torch finds"):
+        learner_on("cuda:0,cuda:999")
+    learner = learner_on("all")
+    assert "not using cuda:999" in learner.workers.warnings[0]
+    assert learner.train_batch().finite
+
+
+def test_a_worker_that_exits_at_once_is_reported(learner_on, monkeypatch):
+    monkeypatch.setattr(team, "COMMAND", (sys.executable, "-S", "-c", "raise SystemExit(3)"))
+    with pytest.raises(DeviceError, match="exited with status 3"):
+        learner_on("cpu,cpu")
