@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self, TypeAlias
 
+import torch
 from torch import Tensor
 
 Parameters: TypeAlias = Mapping[str, Tensor]
@@ -14,7 +15,7 @@ Parameters: TypeAlias = Mapping[str, Tensor]
 def difference(one: Parameters, other: Parameters) -> float:
     if one.keys() != other.keys():
         raise ValueError("the models have different tensors")
-    return max(float((one[name] - other[name]).abs().max()) for name in one)
+    return float(torch.stack([(one[name] - other[name]).abs().max() for name in one]).max())
 
 
 def sent_bytes(status: Mapping[str, Any]) -> int:

@@ -18,6 +18,7 @@ from murmura.swarm.learner.task import open_task
 from murmura.swarm.learner.workers import pool, team
 from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.learner.workers.shares import Shares
+from tests.node.processes import REPOSITORY
 from tests.patience import PATIENCE_S
 from tests.swarm.learner.test_learner import RUN
 
@@ -189,3 +190,28 @@ def test_a_worker_that_exits_at_once_is_reported(learner_on, monkeypatch):
     monkeypatch.setattr(team, "COMMAND", (sys.executable, "-S", "-c", "raise SystemExit(3)"))
     with pytest.raises(DeviceError, match="exited with status 3"):
         learner_on("cpu,cpu")
+
+
+@pytest.mark.process
+def test_a_worker_on_a_small_gpu_computes_its_share_in_parts(learner_on, monkeypatch, capfd):
+    code = (
+        "import runpy, torch, tests.devices.card, murmura.swarm.learner.task as task\n"
+        "def loss(module, batch, whole=task.classification_loss):\n"
+        "    assert batch.x.device.type == 'card'\n"
+        "    if len(batch.x) > 2: raise torch.OutOfMemoryError\n"
+        "    return whole(module, batch)\n"
+        "task.classification_loss = loss\n"
+        f"runpy.run_module({team.COMMAND[-1]!r}, run_name='__main__')"
+    )
+    reference = learner_on("cpu")
+    monkeypatch.chdir(REPOSITORY)
+    monkeypatch.setattr(team, "COMMAND", (sys.executable, "-c", code))
+    monkeypatch.setattr(
+        "murmura.swarm.learner.workers.opening.find_devices", lambda _: ["cpu", "cuda"]
+    )
+    monkeypatch.setattr("murmura.swarm.learner.workers.opening.describe_device", str)
+    learner = learner_on("all")
+    for _ in range(2):
+        step_alike(learner, reference)
+    assert (learner.workers.active, learner.workers.restarts) == (("cuda",), 0)
+    assert "out of memory" in capfd.readouterr().err
