@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
@@ -54,6 +55,7 @@ class Activity:
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self.interrupt_after_s = math.inf
         """A task that has run this long ends at its next layer."""
+        self.at_each_layer: Callable[[], object] | None = None
         self._clock = clock
         self._began_s: float | None = None
         self._advanced_s = 0.0
@@ -107,6 +109,8 @@ class Activity:
         if layer:
             self._layers_computed += 1
             self._position = direction, layer, layers
+            if self.at_each_layer is not None:
+                self.at_each_layer()
         self.advance()
         self.check_interrupt()
 
@@ -136,6 +140,17 @@ def check_interrupt() -> None:
     """Mark a point at which the current task may safely be abandoned. Raises StepInterruptedError."""
     if (activity := _current.activity) is not None:
         activity.check_interrupt()
+
+
+@contextmanager
+def checking(check: Callable[[], object]) -> Iterator[None]:
+    """Call `check` at each layer that the current task computes. It may raise to abandon the pass."""
+    activity = _current.activity or Activity()
+    activity.at_each_layer = check
+    try:
+        yield
+    finally:
+        activity.at_each_layer = None
 
 
 @dataclass(frozen=True, slots=True)

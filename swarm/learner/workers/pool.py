@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.progress import checking
 from murmura.swarm.learner.batch import Batch
 from murmura.swarm.learner.passes import Passes
 from murmura.swarm.learner.workers.messages import Setup, batch_to_plain
@@ -89,7 +90,8 @@ class Workers:
         jobs = [job | {"share": batch_to_plain(batch.take(theirs))} for theirs in rows[1:]]
         team.assign(own.hosted.in_use, jobs)
         started_s = time.perf_counter()
-        loss = own.compute(batch.take(rows[0]), samples, gradient=gradient)
+        with checking(team.has_answered):  # a failure is noticed at once, even in a long step
+            loss = own.compute(batch.take(rows[0]), samples, gradient=gradient)
         seconds, answers = time.perf_counter() - started_s, team.answers()
         if gradient:
             team.add_gradients(own.hosted.gradient())
