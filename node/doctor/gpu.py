@@ -70,13 +70,19 @@ def device_choice(setting: str, checked: Sequence[Finding]) -> list[Finding]:
     working = [f"cuda:{index}" for index, finding in enumerate(checked) if finding.ok]
     if setting == "auto" and len(working) > 1:
         idle = ", ".join(working[1:])
-        return [Finding("devices", True, f"{working[0]}; `--device all` would also use {idle}")]
+        return [
+            Finding(
+                "devices", True, f"{working[0]}; `murmura run --device all` would also use {idle}"
+            )
+        ]
     if not names_several(setting):
         return []
     names = [f"cuda:{int(name.partition(':')[2] or 0)}" for name in device_names(setting)]
     if setting != ALL and (missing := [name for name in names if name not in working]):
         reason = f"missing or not working: {', '.join(missing)}"
-        return [Finding("devices", False, reason, "`--device all` uses the GPUs that work")]
+        return [
+            Finding("devices", False, reason, "`murmura run --device all` uses the GPUs that work")
+        ]
     return [Finding("devices", True, ", ".join(working if setting == ALL else names) or "cpu")]
 
 

@@ -234,7 +234,7 @@ def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
     if names_several(node_options.device) and not info.takes_devices:
         raise ConfigError(
             f"a node of a {spec.mode} run computes on one device",
-            "start one node per GPU, each with its own `--device cuda:N` and `--state-dir`",
+            "start one node per GPU: `murmura run --device cuda:0 --state-dir DIR`, and so on",
         )
     try:
         info.check_node_options(spec, node_options)

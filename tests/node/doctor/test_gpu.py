@@ -66,7 +66,7 @@ def test_a_check_that_crashes_or_hangs_is_reported(
 @pytest.mark.parametrize(
     ("setting", "ok", "detail"),
     [
-        ("auto", True, "cuda:0; `--device all` would also use cuda:2"),
+        ("auto", True, "cuda:0; `murmura run --device all` would also use cuda:2"),
         ("all", True, "cuda:0, cuda:2"),
         ("cuda,cuda:2", True, "cuda:0, cuda:2"),
         ("cuda:0,cuda:1,cuda:3", False, "missing or not working: cuda:1, cuda:3"),
