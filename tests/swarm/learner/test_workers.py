@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from murmura.node.run.file import read_run_file
 from murmura.swarm.hosting.errors import DeviceError, StepInterruptedError
+from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.learner.workers import pool, team
 from murmura.swarm.learner.workers.opening import open_learner
@@ -136,6 +137,29 @@ def test_a_worker_that_dies_at_any_point_costs_no_step_and_is_given_up_in_the_en
     assert "signal 9" in warning
     assert learner.workers.restarts == pool.FAILURES_MAX - 1
     step_alike(learner, reference)
+
+
+@pytest.mark.process
+def test_a_dead_worker_is_noticed_before_the_learner_has_computed_its_share(
+    learner_on, monkeypatch
+):
+    learner, waits = learner_on("cpu,cpu"), []
+    current, (pid,) = learner.workers._team, pids_of(learner)
+
+    def assign_and_die(*arguments, assign=current.assign):
+        assign(*arguments)
+        os.kill(pid, signal.SIGKILL)
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+
+    def answers(call=current.answers):
+        waits.append(True)
+        return call()
+
+    monkeypatch.setattr(current, "assign", assign_and_die)
+    monkeypatch.setattr(current, "answers", answers)
+    with Activity():
+        learner.train_batch()
+    assert (learner.workers.active, waits) == ((), [])
 
 
 @pytest.mark.process
