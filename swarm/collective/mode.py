@@ -155,6 +155,12 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             has_data=self._has_data,
         )
 
+    def _contacts(self) -> tuple[PeerID, ...]:
+        """Members count toward `peers_to_start` only once they have loaded the model."""
+        loaded = tuple(peer for peer in self._claims if peer not in self._loading)
+        waits = not self._step and len(loaded) + 1 < self._spec.peers_to_start
+        return loaded if waits else super()._contacts()
+
     def _step_weight(self, peer: PeerID) -> float:
         """The work of a daemon is counted in samples, or in steps of the run's batch size."""
         return 1.0

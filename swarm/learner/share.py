@@ -27,6 +27,11 @@ def claim_of(record: DirectoryRecord) -> int | None:
     return claim if claim is not None and claim <= _NUMBER_MAX else None
 
 
+def is_loading(record: DirectoryRecord) -> bool:
+    """Return whether a peer says that it cannot train yet."""
+    return bool(number_untrusted(record.value, "loading"))
+
+
 class DataShare:
     """One peer's claim to a partition of the open data."""
 
@@ -36,7 +41,9 @@ class DataShare:
         self._task = task
         self.partition: int | None = None
 
-    def claim(self, claims: Mapping[PeerID, int], learner: Learner | None) -> None:
+    def claim(
+        self, claims: Mapping[PeerID, int], learner: Learner | None, *, loading: bool = False
+    ) -> None:
         """Claim a partition, or move `learner` to another if a peer with priority has claimed ours."""
         chosen = choose_partition(self._me, claims, self._task.partitions, held=self.partition)
         if chosen != self.partition:
@@ -46,7 +53,8 @@ class DataShare:
             self.partition = chosen
             if learner is not None:
                 learner.batches = self.batches()
-        self._presence.announce(bytes(msgpack.packb({"partition": chosen})))
+        record = {"partition": chosen} | ({"loading": 1} if loading else {})
+        self._presence.announce(bytes(msgpack.packb(record)))
 
     def batches(self) -> Batches:
         """Return the batches of the claimed partition, in an order specific to this peer."""

@@ -34,7 +34,7 @@ from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.learner.pace import Pace
 from murmura.swarm.learner.passes import FurtherDevices
-from murmura.swarm.learner.share import DataShare, claim_of
+from murmura.swarm.learner.share import DataShare, claim_of, is_loading
 from murmura.swarm.learner.task import (
     Batches,
     Evaluation,
@@ -109,6 +109,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._share: DataShare | None = None
         self._claims: dict[PeerID, int] = {}
         """Partitions of the data that members train on."""
+        self._loading: set[PeerID] = set()
+        """Members that have claimed a partition and do not train yet."""
         self._named_s: dict[PeerID, float] = {}
         """When the DHT last listed each member."""
         self._looked = trio.Event()
@@ -217,6 +219,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             try:
                 await nursery.start(self._peer.run)
                 self._context.lifecycle.has_state(self.name, "has loaded the model")
+                self._claim()
                 self._tell_contacts()
                 self._score.wanted &= self._has_data
                 nursery.start_soon(self._score.run, self._score_answers)
@@ -353,19 +356,24 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             if (claim := claim_of(record)) is not None:
                 self._claims[record.peer] = claim
                 self._named_s[record.peer] = now_s
+                (self._loading.add if is_loading(record) else self._loading.discard)(record.peer)
         for peer in [p for p, named_s in self._named_s.items() if now_s > named_s + self.FORGET_S]:
             del self._claims[peer], self._named_s[peer]
+        self._loading.intersection_update(self._claims)
         self._looked.set()
         self._claim()
         self._tell_contacts()
 
     def _tell_contacts(self) -> None:
         if self._peer is not None:
-            self._peer.contacts_found(tuple(self._claims))
+            self._peer.contacts_found(self._contacts())
+
+    def _contacts(self) -> tuple[PeerID, ...]:
+        return tuple(self._claims)
 
     def _claim(self) -> None:
         if self._share is not None and not self._left.is_set():
-            self._share.claim(self._claims, self._learner)
+            self._share.claim(self._claims, self._learner, loading=self._peer is None)
 
     # --- leaving ---
 

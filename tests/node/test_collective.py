@@ -15,6 +15,7 @@ from murmura.node.assembly.node import Node
 from murmura.node.assembly.training import TrainingService, build_services
 from murmura.node.run.file import read_run_file
 from murmura.node.services import ServiceGroup
+from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.state.checkpoint import FOLDER, scan
 from murmura.swarm.state.start import whole_starts
@@ -138,3 +139,29 @@ def test_two_nodes_end_with_one_model_which_is_kept_and_prolonged(tmp_path: Path
 
 def same(one: dict[str, torch.Tensor], other: dict[str, torch.Tensor]) -> bool:
     return all(torch.equal(tensor, other[name]) for name, tensor in one.items())
+
+
+def test_the_start_waits_for_a_member_that_is_still_loading(tmp_path, monkeypatch):
+    run_file = tmp_path / "run.toml"
+    run_file.write_text(RUN.replace("[collective]", "[collective]\npeers_to_start = 2"))
+    open_model, modes, may_load = CollectiveMode._open_model, [], trio.Event()
+
+    async def second_is_slow(mode, *arguments):
+        modes.append(mode)
+        if len(modes) == 2:
+            await may_load.wait()
+        return await open_model(mode, *arguments)
+
+    monkeypatch.setattr(CollectiveMode, "_open_model", second_is_slow)
+
+    async def script(world):
+        services = await pair(world, run_file)
+        await until(services[0], lambda _: len(modes) == 2 and modes[0]._peer and modes[0]._claims)
+        await trio.sleep(2.0)
+        waiting = modes[0].progress()
+        assert (waiting.step, waiting.waiting_for) == (0, "1 more peers before starting")
+        may_load.set()
+        for service in services:
+            assert (await until(service, finished))["group"] == 2
+
+    play(tmp_path, script)
