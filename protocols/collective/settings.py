@@ -72,7 +72,7 @@ class CollectiveSpec:
     """Peers that average together. With a `recipe`, further peers wait in reserve for a seat.
     Without one they form several groups that train different models, so keep it above the run's size."""
     peers_to_start: Annotated[int, Range(1, 1024)] = 1
-    """Training starts once this many peers are known, including this one."""
+    """Training starts once this many peers have loaded the model, including this one."""
     gather_floor_s: Annotated[float, Range(0.0, 600.0)] = 1.0
     """The minimum wait for further peers after the latest arrival, while the DHT lists more. The
     wait adapts to observed arrival times."""
