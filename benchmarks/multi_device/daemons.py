@@ -125,7 +125,7 @@ def timed(folder: Path, run_file: Path, devices: int) -> Timed:
 
 
 def seconds_after_kill(folder: Path, run_file: Path) -> float:
-    """Kill the worker of a daemon, and return the time until a new one computes."""
+    """Kill the worker of a daemon, and return the time until a new one has loaded and connected."""
     with start(folder, 2, "--run", str(run_file)) as node:
         node.wait_ready()
         wait_for(node, "step")

@@ -83,7 +83,7 @@ class FurtherDevices(Protocol):
     """Devices that compute shares of a learner's batches; see `swarm.learner.workers`."""
 
     active: tuple[str, ...]
-    """Those that compute at present."""
+    """Those that are connected, and take part in the next batch."""
     restarts: int
     warnings: tuple[str, ...]
 

@@ -66,7 +66,16 @@ class Workers:
             self.close()  # the workers are in the middle of a batch
             own.hosted.reset_gradient()
             raise
-        return own.compute(batch, len(batch.x), gradient=gradient)
+        with checking(lambda: self._reconnect(own)):
+            return own.compute(batch, len(batch.x), gradient=gradient)
+
+    def _reconnect(self, own: Passes) -> None:
+        """Connect new workers, or replace ones that fail to start, without waiting for a step's end."""
+        try:
+            if self._devices:
+                self._connect(own, waits=False)
+        except WorkerError as error:
+            self._failed(error)
 
     def close(self) -> None:
         """End the workers. The next batch starts new ones."""

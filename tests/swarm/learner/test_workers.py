@@ -163,6 +163,26 @@ def test_a_dead_worker_is_noticed_before_the_learner_has_computed_its_share(
 
 
 @pytest.mark.process
+def test_a_new_worker_is_connected_during_the_step_that_the_learner_takes_alone(
+    learner_on, monkeypatch
+):
+    learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
+    learner.workers.close()
+
+    def once_ready(*arguments, compute=learner.passes.compute, **options):
+        assert learner.workers.active == ()
+        learner.workers._team.answers()
+        return compute(*arguments, **options)
+
+    with Activity(), monkeypatch.context() as patch:
+        patch.setattr(learner.passes, "compute", once_ready)
+        step_alike(learner, reference)
+    assert learner.workers.active == ("cpu",)
+    step_alike(learner, reference)
+    assert learner.workers.restarts == 0
+
+
+@pytest.mark.process
 def test_a_frozen_worker_is_replaced(learner_on, monkeypatch):
     learner, reference = learner_on("cpu,cpu"), learner_on("cpu")
     os.kill(*pids_of(learner), signal.SIGSTOP)
