@@ -72,7 +72,9 @@ class StepLoad:
     waited_bytes: float = 0.0
     """Bytes sent per node while computation is blocked."""
     waited_s: float = 0.0
-    """Additional time spent waiting for other nodes."""
+    """Additional time spent waiting for other nodes, or for the host."""
+    codec_s: float = 0.0
+    """The time to encode and decode those bytes. Their transfer takes at least as long."""
     may_skip: bool = False
     """Whether data that exceeds the bandwidth is dropped. Otherwise the step waits for it."""
 
@@ -96,10 +98,16 @@ class Scaling:
     samples_per_second: float
     seconds: float
     speedup: float
-    """Speedup in time to the same loss over one machine. Lower than the gain in throughput."""
+    """Speedup in time to the same loss over one machine without rounds; 1 for one active node."""
     local_batch: int
     round_seconds: float
     sent_bytes_per_second: float
+    utilization: float = 1.0
+    """The share of a round in which a machine trains."""
+    host_seconds: float = 0.0
+    """The part of a round in which host work blocks training."""
+    join_seconds: float | None = None
+    """Until a further machine trains; None if it cannot catch up with rounds of this length."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,6 +208,8 @@ class ModeInfo:
     """Step cost on N nodes, by which `murmura plan` compares modes. If set, the rates from
     `measure` must together cover a sample's full pass through the model.
     """
+    joining: Callable[[RunSpec, int, float, float], float | None] | None = None
+    """(run, nodes, seconds per step, upload in bytes per second) -> as `Scaling.join_seconds`."""
     shares_work: Callable[[RunSpec], bool] = lambda run: False
     """Whether the run adapts to its nodes, so that `scaling` forecasts it in place of `load`."""
     stepping: Callable[[RunSpec], Stepping] = lambda run: "independent"

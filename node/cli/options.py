@@ -171,6 +171,18 @@ class MemorySizes(click.ParamType[tuple[int, ...]]):
         return tuple(sizes)
 
 
+class MemorySize(click.ParamType[int]):
+    """One of `MemorySizes`."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        size, *further = MemorySizes().convert(value, param, ctx)
+        if further or not size:
+            self.fail(f"{str(value)[:40]!a} is not one size such as 8GB or 1.5GB", param, ctx)
+        return size
+
+
 class PeerIdType(click.ParamType[PeerID]):
     """The full ID of a peer or an owner key."""
 

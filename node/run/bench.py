@@ -15,6 +15,7 @@ from murmura.node.errors import ConfigError, file_error
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.limits import be_nice, cap_library_threads
 from murmura.node.modes import info_of
+from murmura.node.run.forecast import too_large_part
 from murmura.protocols.run import RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import DeviceError
@@ -26,6 +27,10 @@ _WRITTEN_BYTES: Final = 64 << 20
 _HASH_S: Final = 0.5
 
 Measure = Callable[..., Iterator[Measured]]
+
+
+class TooLargeError(ConfigError):
+    """This machine cannot hold what the benchmark would build."""
 
 
 def measure(
@@ -52,6 +57,12 @@ def measure(
 
 def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[Measured]:
     """Yield this machine's throughput for the mode's workload. Raises ConfigError. Loads torch."""
+    if shortfall := too_large_part(run, config):
+        raise TooLargeError(
+            f"too large to benchmark on this machine: {shortfall}",
+            "`murmura plan RUN_FILE --tokens-per-second N --gpu-memory SIZE` plans for other"
+            " machines without building the model",
+        )
     load_torch(config.threads_per_device)
     info = info_of(run.mode)
     module, _, name = info.measure.partition(":")

@@ -144,6 +144,22 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
     return f"{part.name} {describe_need(spec, part, machine)}"
 
 
+def largest_need(spec: RunSpec, machine: Machine) -> Machine | None:
+    """Return the least memory in which a node can train any part; None if that is unknown."""
+    needs = [least_need(spec, part, machine) for part in forecasts(spec)]
+    if not needs:
+        return None
+    host_bytes, gpu_bytes = max(n.host_bytes for n in needs), max(n.gpu_bytes for n in needs)
+    return replace(needs[0], host_bytes=host_bytes, gpu_bytes=gpu_bytes)
+
+
+def too_large_part(spec: RunSpec, config: NodeConfig) -> str:
+    """Describe a part that this machine cannot hold; empty if it can hold each."""
+    machine = _machine(config)
+    found = (part for part in forecasts(spec) if not _fits(spec, part, machine))
+    return next((f"{part.name} {describe_need(spec, part, machine)}" for part in found), "")
+
+
 def _check_batch(spec: RunSpec, config: NodeConfig, machine: Machine) -> None:
     """Raise ConfigError if this node is to train and cannot hold a step's data."""
     need = max((part.trainer_bytes for part in forecasts(spec)), default=0)

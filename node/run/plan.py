@@ -7,7 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.node.modes import MODES, info_of
-from murmura.node.run.forecast import forecasts, program_bytes
+from murmura.node.run.forecast import Machine as Memory
+from murmura.node.run.forecast import forecasts, largest_need, program_bytes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
 from murmura.swarm.mode_info import Machine, Scaling, StepLoad
@@ -19,7 +20,7 @@ _DAY_S: Final = 86_400.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The forecast for one mode on several machines like this one."""
+    """The forecast for one mode on several identical machines."""
 
     mode: str
     nodes: int
@@ -33,6 +34,11 @@ class Plan:
     """Per machine."""
     sent_bytes_per_day: float
     """Per machine."""
+    join_seconds: float | None = None
+    """Until a further machine trains; None if it cannot catch up, or the mode has no forecast."""
+    least_memory: Memory | None = None
+    fits: bool | None = None
+    """Whether the stated memory holds that. Both are None without a stated memory or a forecast."""
 
 
 def in_other_modes(run: RunSpec) -> Iterator[RunSpec | str]:
@@ -60,8 +66,8 @@ def plan(
     """Forecast a run.
 
     Args:
-      rates: this machine's samples per second for each part that a sample passes through.
-      alone: this machine's samples per second with the whole model.
+      rates: a machine's samples per second for each part that a sample passes through.
+      alone: its samples per second with the whole model.
       upload_bytes_s: the upload bandwidth per node.
     """
     info = info_of(run.mode)
@@ -79,7 +85,22 @@ def plan(
         seconds=(run.training.steps - run.first_step) * step_s,
         memory_bytes=program_bytes(run) + largest if largest else 0,
         sent_bytes_per_day=sent / step_s * _DAY_S,
+        join_seconds=info.joining(run, nodes, step_s, upload_bytes_s) if info.joining else None,
     )
+
+
+def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
+    """Derive each part's speed from that of the whole model, by its share of the parameters."""
+    sizes = [part.parameters for part in forecasts(run)]
+    sizes = sizes or [1] * max(1, info_of(run.mode).stages(run))
+    return tuple(samples_per_second * sum(sizes) / size for size in sizes)
+
+
+def with_memory(found: Plan, run: RunSpec, memory: Memory | None) -> Plan:
+    """Add whether machines with this much memory can train the run."""
+    if memory is None or (need := largest_need(run, memory)) is None:
+        return found
+    return replace(found, least_memory=need, fits=memory.holds(need))
 
 
 def fit_machine(
@@ -112,6 +133,7 @@ def with_scaling(fixed: Plan, row: Scaling, *, alone: float) -> Plan:
         times_one_machine=row.samples_per_second / alone,
         seconds=row.seconds,
         sent_bytes_per_day=row.sent_bytes_per_second * _DAY_S,
+        join_seconds=row.join_seconds,
     )
 
 
@@ -139,5 +161,8 @@ def _shared_out(rates: Sequence[float], nodes: int) -> float:
 
 
 def _step_s(load: StepLoad, computes_s: float, upload_bytes_s: float) -> float:
-    sends_s = 0.0 if load.may_skip else load.sent_bytes / upload_bytes_s
-    return max(computes_s, sends_s) + load.waited_bytes / upload_bytes_s + load.waited_s
+    def transfer_s(byte_count: float) -> float:
+        return max(byte_count / upload_bytes_s, load.codec_s) if byte_count else 0.0
+
+    sends_s = 0.0 if load.may_skip else transfer_s(load.sent_bytes)
+    return max(computes_s, sends_s) + transfer_s(load.waited_bytes) + load.waited_s

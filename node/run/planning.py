@@ -1,25 +1,29 @@
-"""Benchmarks this machine for a run in each applicable mode, and forecasts N such machines."""
+"""Forecasts a run on N machines in each applicable mode, from a benchmark or a stated speed."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.limits import cap_library_threads
 from murmura.node.modes import info_of
-from murmura.node.run.bench import measure_mode
+from murmura.node.run.bench import TooLargeError, measure_mode
+from murmura.node.run.forecast import Machine as Memory
 from murmura.node.run.plan import (
     Plan,
     fit_machine,
     in_other_modes,
+    part_rates,
     plan,
     scaling_curve,
     useful_nodes,
+    with_memory,
     with_scaling,
 )
 from murmura.protocols.run import RunSpec
-from murmura.swarm.mode_info import Scaling
+from murmura.swarm.mode_info import Machine, Scaling
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +31,7 @@ class Planned:
     """The result of `murmura plan`."""
 
     alone_samples_per_second: float
-    """This machine's throughput with the whole model."""
+    """One machine's throughput with the whole model."""
     plans: tuple[Plan, ...]
     """The run's own mode first."""
     impossible: tuple[str, ...]
@@ -42,23 +46,33 @@ class Planned:
 
 
 def plans(
-    run: RunSpec, config: NodeConfig, *, nodes: int, upload_bytes_s: float, seconds: float
+    run: RunSpec,
+    config: NodeConfig,
+    *,
+    nodes: int,
+    upload_bytes_s: float,
+    seconds: float,
+    samples_per_second: float | None = None,
+    memory: Memory | None = None,
 ) -> Planned:
-    """Benchmark for about `seconds` in total, and forecast. Raises ConfigError. Loads torch."""
+    """Benchmark for about `seconds` in total, which loads torch, and forecast. Raises ConfigError.
+
+    Args:
+      samples_per_second: one machine's speed with the whole model. It replaces the benchmark, so
+        neither the model nor the data is read.
+      memory: of each machine.
+    """
     if info_of(run.mode).load is None:
         raise ConfigError(f"there is no forecast for runs of mode {run.mode}")
-    cap_library_threads(config.compute_threads)
     found = list(in_other_modes(run))
     possible = [other for other in found if isinstance(other, RunSpec)]
     impossible = [other for other in found if isinstance(other, str)]
-    rates: dict[str, tuple[float, ...]] = {}
-    measured: dict[str, tuple[float, ...]] = {}
-    for other in possible:
-        how = info_of(other.mode).measure
-        if how not in measured:
-            given = measure_mode(other, config, seconds / 2)
-            measured[how] = tuple(figure.value for figure in given)
-        rates[other.mode] = measured[how]
+    if samples_per_second is None:
+        rates, too_large = _measure_modes(possible, config, seconds / 2)
+        possible = [other for other in possible if other.mode in rates]
+        impossible += too_large
+    else:
+        rates = {other.mode: part_rates(other, samples_per_second) for other in possible}
     alone = max(1 / sum(1 / rate for rate in parts) for parts in rates.values())
     planned = []
     for other in possible:
@@ -66,12 +80,15 @@ def plans(
         if wanted > nodes:
             impossible.append(f"{other.mode}: needs at least {wanted} machines")
             continue
-        parts = rates[other.mode]
-        planned.append(plan(other, nodes, parts, alone=alone, upload_bytes_s=upload_bytes_s))
+        fixed = plan(other, nodes, rates[other.mode], alone=alone, upload_bytes_s=upload_bytes_s)
+        planned.append(with_memory(fixed, other, memory))
     if not info_of(run.mode).shares_work(run):
         return Planned(alone, tuple(planned), tuple(impossible))
-    small = _measure_small_batch(run, config, seconds / 4)
-    machine = fit_machine(small, (run.training.batch, rates[run.mode][0]), upload_bytes_s)
+    if samples_per_second is None:
+        small = _measure_small_batch(run, config, seconds / 4)
+        machine = fit_machine(small, (run.training.batch, rates[run.mode][0]), upload_bytes_s)
+    else:
+        machine = Machine(1 / samples_per_second, 0.0, upload_bytes_s)
     curve = scaling_curve(run, nodes, machine)
     planned = [
         with_scaling(p, curve[-1], alone=alone) if p.mode == run.mode else p for p in planned
@@ -83,6 +100,26 @@ def plans(
     if best.forecast.speedup <= curve[-1].speedup:
         return result
     return replace(result, better_method=best.name, better_method_scaling=best.forecast)
+
+
+def _measure_modes(
+    runs: Sequence[RunSpec], config: NodeConfig, seconds: float
+) -> tuple[dict[str, tuple[float, ...]], list[str]]:
+    """Return each part's speed by mode, and why modes are left out. The first mode must fit."""
+    cap_library_threads(config.compute_threads)
+    rates, too_large = {}, []
+    measured: dict[str, tuple[float, ...]] = {}
+    for run in runs:
+        how = info_of(run.mode).measure
+        try:
+            if how not in measured:
+                measured[how] = tuple(found.value for found in measure_mode(run, config, seconds))
+            rates[run.mode] = measured[how]
+        except TooLargeError as error:
+            if run is runs[0]:
+                raise
+            too_large.append(f"{run.mode}: {error.reason}")
+    return rates, too_large
 
 
 def _measure_small_batch(run: RunSpec, config: NodeConfig, seconds: float) -> tuple[int, float]:

@@ -9,7 +9,7 @@ from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import ScheduleSpec
-from murmura.swarm.collective.load import best_method, load, scaling
+from murmura.swarm.collective.load import best_method, joining, load, scaling
 from murmura.swarm.collective.methods import check_installed
 from murmura.swarm.collective.replica import OUTER, OWN
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
@@ -83,6 +83,7 @@ INFO: Final = ModeInfo(
     check_data=check_data,
     forecast=forecast,
     load=load,
+    joining=joining,
     shares_work=lambda run: bool(run.settings(CollectiveSpec).recipe),
     scaling=scaling,
     best_method=best_method,

@@ -10,6 +10,7 @@ from murmura.protocols.collective.planner import STANDBY_GAIN
 from murmura.protocols.collective.recipe import Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
+from murmura.swarm.collective.host_work import blocking_seconds, codec_seconds, join_seconds
 from murmura.swarm.mode_info import Machine, MethodChoice, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers
 
@@ -43,10 +44,31 @@ def load(run: RunSpec, nodes: int) -> StepLoad:
     spec = run.settings(CollectiveSpec)
     sent = round_bytes(run, nodes) / spec.local_steps
     samples = nodes * run.training.batch
+    blocking_s = blocking_seconds(run) / spec.local_steps
+    codec_s = codec_seconds(run, nodes) / spec.local_steps
     if spec.overlap_steps or nodes == 1:
-        return StepLoad(samples=samples, sent_bytes=sent)
-    gathers_s = spec.gather_floor_s * spec.fragments / spec.local_steps
-    return StepLoad(samples=samples, waited_bytes=sent, waited_s=gathers_s)
+        return StepLoad(samples=samples, sent_bytes=sent, waited_s=blocking_s, codec_s=codec_s)
+    waited_s = blocking_s + spec.gather_floor_s * spec.fragments / spec.local_steps
+    return StepLoad(samples=samples, waited_bytes=sent, waited_s=waited_s, codec_s=codec_s)
+
+
+def joining(run: RunSpec, nodes: int, step_s: float, upload_bytes_s: float) -> float | None:
+    """Return the time that a further node takes to join a run without a recipe."""
+    round_s = step_s * run.settings(CollectiveSpec).local_steps
+    return _join_seconds(run, nodes, round_s, upload_bytes_s)
+
+
+def _join_seconds(run: RunSpec, nodes: int, round_s: float, upload_bytes_s: float) -> float | None:
+    """The members serve it with the bandwidth that their rounds leave. Its own link is no limit."""
+    spec = run.settings(CollectiveSpec)
+    if spec.traits.gathers:
+        mean_bytes = float(spec.local_steps * nodes)
+    elif both := spec.traits.bytes_per_parameter:
+        mean_bytes = both / 2 * trained_numbers(run)
+    else:
+        mean_bytes = _BYTES_PER_PARAMETER[spec.codec][1] * trained_numbers(run)
+    spare_bytes_s = nodes * (upload_bytes_s - round_bytes(run, nodes) / round_s)
+    return join_seconds(run, mean_bytes=mean_bytes, round_s=round_s, download_bytes_s=spare_bytes_s)
 
 
 def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
@@ -54,20 +76,25 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
     budget, cost = budget_of(run), Cost(machine.sample_s, machine.overhead_s)
     active = min(nodes, run.settings(CollectiveSpec).group_max)
     alone = best_setup(budget, (cost,), 0.0)
-    setup = best_setup(budget, (cost,) * active, link_seconds(run, active, machine.upload_bytes_s))
+    link_s = max(link_seconds(run, active, machine.upload_bytes_s), codec_seconds(run, active))
+    setup = best_setup(budget, (cost,) * active, link_s)
     if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
         active, setup = 1, alone
-    rate = sum(setup.targets) / setup.round_s
-    efficiency = run.settings(CollectiveSpec).traits.efficiency if active > 1 else 1.0
+    round_s = setup.round_s + blocking_seconds(run)  # the members' planner does not count it
+    rate = sum(setup.targets) / round_s
+    useful = run.settings(CollectiveSpec).traits.efficiency * setup.efficiency * rate
     return Scaling(
         nodes=nodes,
         active_nodes=active,
         samples_per_second=rate,
         seconds=(budget.steps - run.first_step) * budget.batch / rate,
-        speedup=efficiency * setup.useful_samples_per_s / alone.useful_samples_per_s,
+        speedup=useful / alone.useful_samples_per_s if active > 1 else 1.0,
         local_batch=setup.batches[0],
-        round_seconds=setup.round_s,
-        sent_bytes_per_second=round_bytes(run, active) / setup.round_s,
+        round_seconds=round_s,
+        sent_bytes_per_second=round_bytes(run, active) / round_s,
+        utilization=setup.compute_s / round_s,
+        host_seconds=blocking_seconds(run),
+        join_seconds=_join_seconds(run, active, round_s, machine.upload_bytes_s),
     )
 
 

@@ -9,9 +9,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
+from click.core import ParameterSource
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import json_option, print_json
+from murmura.node.cli.options import FiniteRange, LargeCount, MemorySize, json_option, print_json
+from murmura.node.errors import ConfigError
+from murmura.node.run.forecast import Machine
 from murmura.node.run.plan import recommended
 from murmura.protocols.shown import duration, shown
 
@@ -21,6 +24,8 @@ if TYPE_CHECKING:
 
 _MBIT: Final = re.compile(r"(\d+(?:\.\d+)?) *(?:([kmg])(?:bit(?:/s)?|(?-i:bps)))?", re.IGNORECASE)
 _SIZES: Final = {"k": 1e3, "m": 1e6, "g": 1e9}
+_BENCHMARK_OPTIONS: Final = ("threads", "device", "data", "seconds")
+_UNLIMITED_BYTES: Final = 1 << 62
 
 
 class Bandwidth(click.ParamType[float]):
@@ -57,6 +62,24 @@ class Bandwidth(click.ParamType[float]):
     help="Upload bandwidth per node.",
 )
 @click.option(
+    "--tokens-per-second",
+    type=LargeCount(),
+    metavar="N",
+    help="One node's training speed with the whole model, e.g. 10k. Replaces the benchmark.",
+)
+@click.option(
+    "--memory",
+    type=MemorySize(),
+    metavar="SIZE",
+    help="Check that the run fits in this much host memory per node, e.g. 64GB.",
+)
+@click.option(
+    "--gpu-memory",
+    type=MemorySize(),
+    metavar="SIZE",
+    help="Check that the run fits on a GPU of this size, e.g. 24GB.",
+)
+@click.option(
     "--threads",
     type=click.IntRange(1, 1024),
     metavar="N",
@@ -71,7 +94,7 @@ class Bandwidth(click.ParamType[float]):
 @click.option(
     "--seconds",
     default=20.0,
-    type=click.FloatRange(1.0, 600.0),
+    type=FiniteRange(1.0, 600.0),
     metavar="SECONDS",
     show_default=True,
     help="Benchmark time.",
@@ -82,6 +105,9 @@ def command(
     run_file: str,
     nodes: int,
     upload: float,
+    tokens_per_second: int | None,
+    memory: int | None,
+    gpu_memory: int | None,
     threads: int | None,
     device: str | None,
     data: str | None,
@@ -90,29 +116,58 @@ def command(
 ) -> int:
     """Estimate the time, memory and traffic of RUN_FILE in each mode that supports it.
 
-    Benchmarks this machine, and assumes that all nodes are equally fast and always training.
-    Reports whether one machine would be faster. If the peers share the run's work, also forecasts
-    1, 2, 4, ... machines, and where more stop helping.
+    Benchmarks this machine, or plans for others from --tokens-per-second without reading the model
+    or the data. Assumes that all nodes are equally fast and always online. Reports whether one
+    machine would be faster. If the peers share the run's work, also forecasts 1, 2, 4, ...
+    machines, and where more stop helping.
     """
+    from murmura.node.history.contributions import unit_of
     from murmura.node.host.config import load
     from murmura.node.run.file import read_run_file
     from murmura.node.run.planning import plans
 
+    if tokens_per_second:
+        _refuse_benchmark_options()
     wanted = {"threads": threads, "device": device, "data": data}
     config = load({key: value for key, value in wanted.items() if value}).config
     run = read_run_file(Path(run_file))
-    planned = plans(run, config, nodes=nodes, upload_bytes_s=upload, seconds=seconds)
+    unit = unit_of(run)
+    sample_tokens = unit.per_sample if unit.name == "tokens" else None
+    speed = _samples_per_second(tokens_per_second, sample_tokens) if tokens_per_second else None
+    stated = Machine(memory or _UNLIMITED_BYTES, gpu_memory or 0) if memory or gpu_memory else None
+    planned = plans(
+        run, config,
+        nodes=nodes, upload_bytes_s=upload, seconds=seconds, samples_per_second=speed, memory=stated,
+    )  # fmt: skip
     if as_json:
-        print_json({"schema_version": 1, "run": run.name, "nodes": nodes, **asdict(planned)})
+        head = {"schema_version": 1, "run": run.name, "nodes": nodes}
+        print_json(head | asdict(planned) | {"tokens_per_sample": sample_tokens})
         return exit_codes.OK
+    one = f"one machine at {tokens_per_second:,} tokens/s" if speed else "this machine alone"
+    click.echo(f"{one}, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s")
     for line in _lines(planned, run, nodes, upload):
         click.echo(shown(line))
     return exit_codes.OK
 
 
+def _refuse_benchmark_options() -> None:
+    source = click.get_current_context().get_parameter_source
+    for name in _BENCHMARK_OPTIONS:
+        if source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"--tokens-per-second replaces the benchmark: omit --{name}")
+
+
+def _samples_per_second(tokens_per_second: int, sample_tokens: float | None) -> float:
+    if not sample_tokens:
+        raise ConfigError(
+            "this run's samples are not tokens",
+            "omit --tokens-per-second to benchmark this machine",
+        )
+    return tokens_per_second / sample_tokens
+
+
 def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterator[str]:
     """Yield the table of modes, and the advice that follows from it."""
-    yield f"this machine alone, with the whole model: {planned.alone_samples_per_second:,.1f} samples/s"
     yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
     yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'total time':>16}{'memory':>11}{'upload/day':>13}"
     for row in planned.plans:
@@ -128,13 +183,20 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
                 f"In {row.mode} mode, every machine takes all steps: the run processes {times} times"
                 " the samples, and ends no sooner."
             )
+    for row in planned.plans:
+        if row.least_memory:
+            verdict = "fits" if row.fits else "does not fit"
+            yield f"In {row.mode} mode, the run {verdict}: a node needs at least {row.least_memory}."
+        if row.join_seconds is not None and row.mode == run.mode and not planned.scaling:
+            yield f"A further machine joins in about {duration(row.join_seconds)}."
     yield from (f"No forecast for {reason}" for reason in planned.impossible)
     if planned.scaling:
         yield from _scaling_lines(planned)
         return
-    if not planned.plans:
+    fitting = [row for row in planned.plans if row.fits is not False]
+    if not fitting:
         return
-    best = recommended(planned.plans)
+    best = recommended(fitting)
     if best is None:
         yield "One machine alone would be faster than all of them together, if it can hold the model."
         return
@@ -149,13 +211,23 @@ def _scaling_lines(planned: Planned) -> Iterator[str]:
     yield ""
     yield "The machines of this run share its tokens, and more machines end at a higher loss."
     yield "Speedup includes that cost: it is relative to one machine's time to the same loss."
-    yield f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}{'local batch':>13}"
+    yield (
+        f"{'machines':<12}{'samples/s':>12}{'speedup':>11}{'total time':>16}{'round':>11}"
+        f"{'local batch':>13}{'training':>10}{'time to join':>14}"
+    )
     for row in planned.scaling:
         idle = row.nodes - row.active_nodes
+        join = "-" if row.join_seconds is None else duration(row.join_seconds)
         yield (
             f"{row.nodes:<12}{row.samples_per_second:>12,.1f}{row.speedup:>10.1f}x"
             f"{duration(row.seconds):>16}{row.round_seconds:>9.1f} s{row.local_batch:>13}"
+            f"{row.utilization:>10.0%}{join:>14}"
         ) + (f"  ({idle} unused)" if idle else "")
+    if (host_s := planned.scaling[0].host_seconds) >= 0.1:
+        yield f"Host work blocks training for about {host_s:.1f} s of each round."
+    yield "The time to join starts with a loaded model, and assumes an unlimited download bandwidth."
+    if any(row.join_seconds is None for row in planned.scaling):
+        yield "A dash means that such rounds pass faster than a joining machine replays them."
     if planned.useful_nodes == planned.scaling[-1].nodes:
         yield "More machines may still help: try a larger --nodes."
     elif planned.useful_nodes == 1:

@@ -35,15 +35,15 @@ def times(run: RunSpec, nodes: int, *, upload_bytes_s: float = UPLOAD) -> float:
 
 def test_one_machine_is_as_fast_as_itself() -> None:
     found = plan(run_of("collective"), 1, [10.0], alone=10.0, upload_bytes_s=UPLOAD)
-    assert found.times_one_machine == pytest.approx(1.0)
-    assert found.seconds == pytest.approx(1000 * 16 / 10)
+    assert found.times_one_machine == pytest.approx(1.0, rel=1e-3)  # apart from host work
+    assert found.seconds == pytest.approx(1000 * 16 / 10, rel=1e-3)
     assert found.sent_bytes_per_day == 0
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
 def test_with_endless_lines_each_machine_counts_whole(mode: str) -> None:
     table = {"gather_floor_s": 0.0} if mode == "collective" else {}
-    assert times(run_of(mode, **table), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=1e-3)
+    assert times(run_of(mode, **table), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=2e-3)
 
 
 def test_machines_are_shared_out_among_parts_that_cost_more_and_less() -> None:
