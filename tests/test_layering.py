@@ -41,6 +41,7 @@ STANDS_ON = {
 KNOWS_MODES = {
     "node/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
     "node/modes.py": "the registry: one line per mode",
+    "node/report/measure.py": "a report times a round of the mode that new runs use",
     "node/script/experts.py": "servers and layers of the Python API are a mode's",
     "node/script/optimizer.py": "a strategy of the Python API is a mode's table",
 }

@@ -52,7 +52,7 @@ _GROUPS: Final = {
     "Set up and troubleshoot": {
         "config": "Show or validate settings, run files and data.",
         "doctor": "Diagnose problems with this machine and its network.",
-        "bench": "Benchmark this machine for a run.",
+        "bench": "Benchmark this machine for a run, or for a bug report.",
         "plan": "Estimate a run's time, memory and traffic in each mode.",
         "help": "Print a manual page, such as the run-file reference.",
         "version": "Print the version.",

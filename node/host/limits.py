@@ -167,6 +167,11 @@ class MemoryLimit:
         return f"over the memory limit of {self._limit_bytes >> 20} MB"
 
 
+def peak_resident_bytes() -> int:
+    """Return this process's peak resident memory. `getrusage` would include its parent's."""
+    return int(Path("/proc/self/status").read_bytes().partition(b"VmHWM:")[2].split()[0]) << 10
+
+
 def processor() -> dict[str, Any]:
     """Return the CPU model, the usable cores and the date, as context for measurements."""
     model = platform.machine()

@@ -127,6 +127,11 @@ def free_bytes(device: str | torch.device) -> int:
     return int(backend.mem_get_info(device)[0] + cached)
 
 
+def peak_bytes(device: str) -> int:
+    """Return the most memory that this process's tensors have taken on a GPU; 0 for the CPU."""
+    return 0 if device == "cpu" else int(_backend().max_memory_allocated(device))
+
+
 def release_cache(device: str | torch.device) -> None:
     """Free a GPU's unused memory. After running out, call it outside the handler, whose traceback holds tensors."""
     if torch.device(device).type == ACCELERATOR:

@@ -73,6 +73,9 @@ class _Backend(backend_registration._DummyBackendModule):
 
     memory_reserved = memory_allocated
 
+    def max_memory_allocated(self, device):
+        return state.peak
+
     def set_device(self, device):
         assert torch.device(device) == CARD
 

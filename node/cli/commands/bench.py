@@ -3,26 +3,37 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from murmura.node import exit_codes
-from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
+from murmura.node.cli.options import ChosenNode, FiniteRange, json_option, node_options, print_json
 from murmura.node.errors import ConfigError
-from murmura.node.host.limits import processor
+from murmura.node.host.limits import be_nice, cap_library_threads, processor
 from murmura.node.run.forecast import forecast_lines
 from murmura.protocols.shown import shown
+from murmura.swarm.hosting.threads import load_torch
+
+if TYPE_CHECKING:
+    from murmura.node.host.config import NodeConfig
+
+_SECONDS: Final = 30.0
+_REPORT_SECONDS: Final = 120.0
 
 
 @click.command()
 @click.argument("run_file", required=False, type=click.Path(dir_okay=False))
 @click.option(
+    "--report",
+    is_flag=True,
+    help="Measure one device with a random model instead of a run, for a bug report.",
+)
+@click.option(
     "--seconds",
-    default=30.0,
-    type=click.FloatRange(1.0, 600.0),
+    type=FiniteRange(1.0, 600.0),
     metavar="SECONDS",
-    show_default=True,
-    help="Total benchmark time.",
+    help=f"Benchmark time. [default: {_SECONDS:g}, or {_REPORT_SECONDS:g} with --report]",
 )
 @click.option(
     "--threads",
@@ -41,7 +52,8 @@ from murmura.protocols.shown import shown
 def command(
     *,
     run_file: str | None,
-    seconds: float,
+    report: bool,
+    seconds: float | None,
     threads: int | None,
     device: str | None,
     data: str | None,
@@ -54,7 +66,17 @@ def command(
     and the speed of hashing and of the disk.
 
     RUN_FILE defaults to the run in the settings.
+
+    With --report, trains a random Llama for a few minutes, and prints a table: tokens per second
+    beside a plain transformers loop, agreement with the CPU, peak memory against the forecast, and
+    a round's cost. It sends nothing, and contains no host names, user names or paths.
     """
+    if report:
+        if run_file or data:
+            raise click.UsageError("--report has its own model and data: omit RUN_FILE and --data")
+        config = node.settings(threads=threads, device=device).config
+        return _report(config, seconds or _REPORT_SECONDS, as_json=as_json)
+
     from murmura.node.run.bench import measure
     from murmura.node.run.membership import resolve
 
@@ -74,11 +96,26 @@ def command(
         for line in forecast_lines(run, config):
             click.echo(shown(line))
     found = []
-    for measured in measure(run, config, folder=paths.state_dir, seconds=seconds):
+    for measured in measure(run, config, folder=paths.state_dir, seconds=seconds or _SECONDS):
         found.append(asdict(measured) | {"value": round(measured.value, 2)})
         if not as_json:
             click.echo(f"{measured.name:<24}{measured.value:>12,.1f} {measured.unit}")
     if as_json:
         head = {"schema_version": 1, "run": run.name, "mode": run.mode}
         print_json(head | {"threads": config.compute_threads, "measured": found} | processor())
+    return exit_codes.OK
+
+
+def _report(config: NodeConfig, seconds: float, *, as_json: bool) -> int:
+    be_nice(config.nice)
+    cap_library_threads(config.compute_threads)
+    load_torch(config.compute_threads)
+    from murmura.node.report.figures import table
+    from murmura.node.report.measure import measure
+
+    report = measure(config, seconds, lambda phase: click.echo(f"{phase} ...", err=True))
+    if as_json:
+        print_json({"schema_version": 1, **asdict(report)})
+    else:
+        click.echo("\n".join(table(report)))
     return exit_codes.OK
