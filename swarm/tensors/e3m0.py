@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import Final
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -25,10 +26,21 @@ VALUE_MAX: Final = 2.0**49
 """No honest vector has larger values, and one such value per peer can be summed in float32."""
 _BIAS: Final = 127
 _MANTISSA_BITS: Final = 23
-_HALF: Final = 1 << (_MANTISSA_BITS - 1)
+_HIGH_BITS: Final = _MANTISSA_BITS - 16
+"""Of the mantissa, in the upper half of a float32."""
+_HALF: Final = 1 << (_HIGH_BITS - 1)
 _SCALE_MAX: Final = _BIAS + 49
 _CODES: Final = 7
 """Powers of two in a block; code 0 is zero."""
+_ONES: Final = np.ones(BLOCK, np.int16)
+"""numpy's `maximum` is vectorized only for two arrays."""
+_NIBBLES: Final = [
+    sign * 2.0 ** (code - _CODES) * bool(code) for sign in (1, -1) for code in range(_CODES + 1)
+]
+_PAIRS: Final = np.array(
+    [value for high in _NIBBLES for low in _NIBBLES for value in (low, high)], np.float32
+).view(np.uint64)
+"""By byte: its two values for a scale of 1."""
 
 
 def byte_count(elements: int) -> int:
@@ -48,25 +60,26 @@ def encode(vector: Tensor) -> Tensor:
       NonFiniteError: A value is not finite or exceeds VALUE_MAX.
     """
     elements = vector.numel()
-    blocks = -(-elements // BLOCK)
-    padded = torch.zeros(blocks * BLOCK, dtype=torch.float32)
-    padded[:elements] = vector.detach().cpu()
-    bits = padded.view(torch.int32).view(blocks, BLOCK)
-    magnitude = bits & 0x7FFFFFFF
-    largest = magnitude.amax(
-        dim=1, keepdim=True
-    )  # (blocks, 1); the bit patterns sort like the values
-    if blocks and int(largest.max()) > _SCALE_MAX << _MANTISSA_BITS:
+    values = vector.detach().to("cpu", torch.float32).contiguous().numpy()
+    if elements % BLOCK:
+        values = np.pad(values, (0, -elements % BLOCK))
+    bits = values.view(np.uint32).reshape(-1, BLOCK)
+    high = (bits >> 16).astype(np.uint16)  # the lower half never affects the rounding
+    magnitude = (high & 0x7FFF).view(np.int16)
+    largest = magnitude.max(axis=1, keepdims=True)  # (blocks, 1); the bits sort like the values
+    if (largest >= _SCALE_MAX << _HIGH_BITS).any() and not (np.abs(values) <= VALUE_MAX).all():
         raise NonFiniteError(f"a value to be packed is not finite, or over {VALUE_MAX:.3g}")
     # Adding half a mantissa carries into the exponent from 1.5 x 2^k up, rounding to nearest.
-    exponent = (magnitude + _HALF) >> _MANTISSA_BITS  # (blocks, BLOCK), biased
-    top = (largest + _HALF) >> _MANTISSA_BITS  # (blocks, 1)
-    smallest = ((top - _CODES).clamp_(min=0)) << _MANTISSA_BITS  # half of the smallest power
-    codes = (exponent - top + _CODES).clamp_(min=1)
-    codes.masked_fill_((magnitude < smallest) | (magnitude == 0), 0)
-    codes |= (bits < 0).int() << 3
-    nibbles = codes.view(-1)[: 2 * -(-elements // 2)].to(torch.uint8)
-    return torch.cat([top.view(-1).to(torch.uint8), nibbles[::2] | nibbles[1::2] << 4])
+    top = (largest + _HALF) >> _HIGH_BITS  # (blocks, 1), biased
+    magnitude -= (top - _CODES) << _HIGH_BITS  # negative below half of the smallest power
+    codes = np.maximum((magnitude + _HALF) >> _HIGH_BITS, _ONES).view(np.uint16)
+    codes &= ~(magnitude >> 15).view(np.uint16)
+    tiny = np.flatnonzero(top <= _CODES)  # there, zero is not below the smallest power
+    codes[tiny] *= bits[tiny] << 1 != 0
+    codes |= (high >> 15) << 3
+    pairs = codes.reshape(-1).view(np.uint32)[: -(-elements // 2)]
+    nibbles = (pairs | pairs >> 12).astype(np.uint8)
+    return torch.from_numpy(np.concatenate([top.reshape(-1).astype(np.uint8), nibbles]))
 
 
 @torch.no_grad()
@@ -83,19 +96,14 @@ def decode_untrusted(packed: Tensor, elements: int) -> Tensor:
             f"{elements} 4-bit values take {byte_count(elements)} bytes, not {list(packed.shape)} of {packed.dtype}"
         )
     blocks = -(-elements // BLOCK)
-    top = packed[:blocks].int()[:, None]  # (blocks, 1)
-    if blocks and int(top.max()) > _SCALE_MAX:
+    top, pairs = np.split(packed.numpy(), [blocks])
+    if (top > _SCALE_MAX).any():
         raise RemoteProtocolError("a block of 4-bit values has a scale out of bounds")
-    nibbles = torch.zeros(blocks * BLOCK, dtype=torch.uint8)
-    half = packed[blocks:]
-    nibbles[: 2 * half.numel() : 2] = half & 15
-    nibbles[1 : 2 * half.numel() : 2] = half >> 4
-    codes = nibbles.view(blocks, BLOCK).int()
-    power = codes & 7
-    exponent = top - _CODES + power  # biased
-    bits = exponent << _MANTISSA_BITS
-    bits.masked_fill_(
-        (power == 0) | (exponent < 1), 0
-    )  # zero, and values below float32's normal range
-    bits |= (codes >> 3) << 31
-    return bits.view(torch.float32).view(-1)[:elements]
+    if elements % BLOCK:
+        pairs = np.pad(pairs, (0, blocks * BLOCK // 2 - len(pairs)))
+    values = torch.from_numpy(_PAIRS.take(pairs, mode="wrap").view(np.float32)).view(blocks, BLOCK)
+    scales = (top.astype(np.uint32) << _MANTISSA_BITS).view(np.float32)
+    values.mul_(torch.from_numpy(scales)[:, None])
+    if ((top > 0) & (top < _CODES)).any():  # values below float32's normal range become zero
+        values.mul_(values.abs() >= torch.finfo(torch.float32).smallest_normal)
+    return values.view(-1)[:elements]

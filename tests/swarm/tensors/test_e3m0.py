@@ -92,3 +92,34 @@ def test_the_wrong_dtype_or_length_is_the_senders_fault() -> None:
     for wrong in (packed[:-1], packed.view(torch.int8), packed[None]):
         with pytest.raises(RemoteProtocolError):
             decode_untrusted(wrong, 10)
+
+
+@pytest.mark.parametrize("top", [0, 1, 6, 7, 8, 127, 176])
+def test_every_byte_decodes_to_its_two_powers_or_a_signed_zero(top):
+    def value(nibble):
+        exponent = top - 7 + (nibble & 7)
+        size = 2.0 ** (exponent - 127) if nibble & 7 and exponent >= 1 else 0.0
+        return -size if nibble & 8 else size
+
+    expected = torch.tensor([value(n) for byte in range(256) for n in (byte & 15, byte >> 4)])
+    packed = torch.tensor([top] * 4 + list(range(256)), dtype=torch.uint8)
+    assert torch.equal(decode_untrusted(packed, 512).view(torch.int32), expected.view(torch.int32))
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ([0.0, -0.0, 0.0], [0, 0x80, 0]),
+        ([1e-45, 0.0], [0, 0x07]),
+        ([2.0**-120, 0.0, -1e-45], [7, 0x07, 0x09]),
+        ([2.0**-119, 1e-45], [8, 0x07]),
+        ([-VALUE_MAX], [176, 0x0F]),
+    ],
+)
+def test_the_bytes_at_the_ends_of_the_range(values, expected):
+    assert encode(torch.tensor(values)).tolist() == expected
+
+
+def test_the_next_value_above_the_limit_is_refused():
+    with pytest.raises(NonFiniteError):
+        encode(torch.tensor([VALUE_MAX * (1 + 2.0**-23)]))
