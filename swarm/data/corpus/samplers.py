@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import struct
-from array import array
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -62,19 +60,20 @@ class ExampleSampler:
 
 
 def _targets(row: Sequence[int]) -> int:
-    return sum(token >= 0 for token in row[1:])
+    return int(np.count_nonzero(np.asarray(row[1:]) >= 0))
 
 
 def _collate(rows: Sequence[Sequence[int]], mean_targets: float) -> TokenBatch:
-    length = max(map(len, rows), default=0)
-    inputs, targets = array("i"), array("i")
-    for row in rows:
-        padding = length - len(row)
-        inputs.extend([max(token, ~token) for token in row] + [PADDING] * padding)
-        targets.frombytes(struct.pack("f", mean_targets))
-        targets.extend([IGNORED if token < 0 else token for token in row[1:]] + [IGNORED] * padding)
-    spec = TensorSpec("int32", (len(rows), length))
-    return TokenBatch(spec, bytearray(inputs), bytearray(targets))
+    shape = len(rows), max(map(len, rows), default=0)
+    inputs, targets = np.full(shape, PADDING, np.int32), np.full(shape, IGNORED, np.int32)
+    for index, row in enumerate(rows):
+        tokens = np.asarray(row, np.int32)
+        inputs[index, : len(row)] = np.maximum(tokens, ~tokens)
+        targets[index, : len(row)] = np.where(tokens < 0, IGNORED, tokens)
+    targets.view(np.float32)[:, :1] = mean_targets
+    return TokenBatch(
+        TensorSpec("int32", shape), bytearray(inputs.tobytes()), bytearray(targets.tobytes())
+    )
 
 
 class WindowSampler:
