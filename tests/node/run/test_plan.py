@@ -10,6 +10,7 @@ import pytest
 from murmura.node.cli.commands.plan import Bandwidth
 from murmura.node.run.plan import in_other_modes, plan, recommended
 from murmura.protocols.run import RunSpec, run_from_plain
+from murmura.swarm.collective import host_work
 
 UPLOAD = 2.5e6
 TEXT: dict[str, Any] = {"kind": "text", "pattern": "letters", "sha256": "0" * 64}
@@ -33,17 +34,25 @@ def times(run: RunSpec, nodes: int, *, upload_bytes_s: float = UPLOAD) -> float:
     return plan(run, nodes, parts, alone=10.0, upload_bytes_s=upload_bytes_s).times_one_machine
 
 
+@pytest.fixture
+def without_host_work(monkeypatch):
+    monkeypatch.setattr(host_work, "BLOCKING_S_PER_100M", 0.0)
+    monkeypatch.setattr(host_work, "CODEC_S_PER_100M", 0.0)
+
+
+@pytest.mark.usefixtures("without_host_work")
 def test_one_machine_is_as_fast_as_itself() -> None:
     found = plan(run_of("collective"), 1, [10.0], alone=10.0, upload_bytes_s=UPLOAD)
-    assert found.times_one_machine == pytest.approx(1.0, rel=1e-3)  # apart from host work
-    assert found.seconds == pytest.approx(1000 * 16 / 10, rel=1e-3)
+    assert found.times_one_machine == pytest.approx(1.0)
+    assert found.seconds == pytest.approx(1000 * 16 / 10)
     assert found.sent_bytes_per_day == 0
 
 
 @pytest.mark.parametrize("mode", ["collective", "gossip", "pipeline"])
+@pytest.mark.usefixtures("without_host_work")
 def test_with_endless_lines_each_machine_counts_whole(mode: str) -> None:
     table = {"gather_floor_s": 0.0} if mode == "collective" else {}
-    assert times(run_of(mode, **table), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=2e-3)
+    assert times(run_of(mode, **table), 6, upload_bytes_s=1e15) == pytest.approx(6, rel=1e-3)
 
 
 def test_machines_are_shared_out_among_parts_that_cost_more_and_less() -> None:
