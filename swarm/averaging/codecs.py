@@ -13,7 +13,8 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.calls import WireTensor
-from murmura.swarm.hosting.finite import is_finite
+from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.hosting.finite import is_finite, largest
 from murmura.swarm.tensors import e3m0
 from murmura.swarm.tensors.wire import from_wire, to_wire
 
@@ -136,6 +137,10 @@ class Int8:
             values[start:end].view(rows, -1).mul_(scales[first : first + rows, None])
         return values
 
+    def bound(self, tensors: Sequence[WireTensor]) -> float:
+        """Return an upper bound of the absolute values, without decoding them."""
+        return 128 * largest(from_wire(tensors[1]))
+
     def _pieces(self, elements: int) -> list[tuple[int, int, int]]:
         """Return (start, end, blocks) of the whole blocks, and of the rest."""
         blocks = elements // self._block
@@ -154,7 +159,10 @@ class E3M0:
         return (TensorSpec("uint8", (e3m0.byte_count(elements),)),)
 
     def encode(self, values: Tensor) -> tuple[WireTensor, ...]:
-        return (to_wire(e3m0.encode(values.clamp(-e3m0.VALUE_MAX, e3m0.VALUE_MAX))),)
+        try:
+            return (to_wire(e3m0.encode(values)),)
+        except NonFiniteError:
+            return (to_wire(e3m0.encode(values.clamp(-e3m0.VALUE_MAX, e3m0.VALUE_MAX))),)
 
     def decode(self, tensors: Sequence[WireTensor], elements: int) -> Tensor:
         return e3m0.decode_untrusted(from_wire(tensors[0]), elements)

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import bisect
+import math
 from collections.abc import Sequence
 from typing import TypeAlias
 
 import torch
 from torch import Tensor
 
-from murmura.swarm.averaging.codecs import Codec, codec_at
+from murmura.swarm.averaging.codecs import Codec, Int8, codec_at
 from murmura.swarm.calls import WireTensor
 
 
 class EncodedVector:
-    """Read-only. Slicing decodes a range to float32.
+    """Slicing decodes a range to float32. The result must not be modified.
 
     Args:
       spans: consecutive ranges that cover the vector.
@@ -27,17 +28,32 @@ class EncodedVector:
         self._codec = codec
         self._ends: list[int] = [span.stop for span in spans]
         self._chunks = chunks
+        self._latest = -1, torch.empty(0)
+        """The chunk that was decoded last. Consecutive ranges usually share one."""
 
     def __getitem__(self, span: slice) -> Tensor:
-        start, stop, _ = span.indices(self._ends[-1])
-        values, at = torch.empty(stop - start), start
+        at, stop, _ = span.indices(self._ends[-1])
+        pieces = []
         while at < stop:
             index = bisect.bisect_right(self._ends, at)
-            first, end = self._ends[index - 1] if index else 0, self._ends[index]
-            decoded = codec_at(self._codec, first).decode(self._chunks[index], end - first)
-            values[at - start : end - start] = decoded[at - first : stop - first]
-            at = end
+            first = self._ends[index - 1] if index else 0
+            pieces.append(self._decoded(index, first)[at - first : stop - first])
+            at = self._ends[index]
+        return pieces[0] if len(pieces) == 1 else torch.cat(pieces or [torch.empty(0)])
+
+    def _decoded(self, index: int, first: int) -> Tensor:
+        latest, values = self._latest
+        if latest != index:
+            codec = codec_at(self._codec, first)
+            values = codec.decode(self._chunks[index], self._ends[index] - first)
+            self._latest = index, values
         return values
+
+    def bound(self) -> float:
+        """Return an upper bound of the absolute values; infinity if that would take decoding them."""
+        if not isinstance(self._codec, Int8):
+            return math.inf
+        return max(map(self._codec.bound, self._chunks), default=0.0)
 
 
 Vector: TypeAlias = Tensor | EncodedVector

@@ -28,6 +28,7 @@ LARGE_BYTES: Final = 128 << 20
 """Smaller states are copied in memory, which is faster."""
 BLOCK_ELEMENTS: Final = 1 << 19
 _UNDIVIDED_BLOCKS: Final = 8
+_SPARE_SHARES: Final = 4
 _FAULT_BYTES: Final = 2 << 20
 """One page fault may map an aligned range of this size."""
 
@@ -38,6 +39,11 @@ _lock: Final = threading.Lock()
 
 def is_large(byte_count: int) -> bool:
     return byte_count >= LARGE_BYTES
+
+
+def spare_share(spare_bytes: int) -> int:
+    """Return how much of a node's spare memory one cache or staged copy may take."""
+    return spare_bytes // _SPARE_SHARES
 
 
 def spans(elements: int) -> list[slice]:
@@ -144,6 +150,13 @@ def clone(vector: Tensor, folder: Path | None) -> Tensor:
     """Return a CPU copy of a vector (n,), spooled if it is large."""
     copied = empty_like(vector) if _folder_of(vector) else empty(len(vector), vector.dtype, folder)
     copy_into(copied, vector)
+    return copied
+
+
+def staged(tensor: Tensor) -> Tensor:
+    """Return a copy of any tensor in host memory."""
+    copied = torch.empty(tensor.shape, dtype=tensor.dtype, device="cpu")
+    copy_into(copied, tensor)
     return copied
 
 

@@ -1,4 +1,4 @@
-"""Loss tests on a peer's own training data. Everything here runs on the compute thread.
+"""Loss tests on a peer's own training data. All but `prepare` run on the compute thread.
 
 A mean is tested as the plain average of the members' models, without outer rate or momentum.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import random
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -18,6 +19,7 @@ from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAM
 from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.progress import advance
 from murmura.swarm.learner.batch import Batch
 from murmura.swarm.learner.model import Evaluator
 
@@ -44,6 +46,23 @@ class Scorer:
         self._probe_rounds = 0
         self._probe_loss = math.inf
         """The lowest loss on the probe so far."""
+        self._buffer: Tensor | None = None
+        self._prepared: weakref.ref[Vector] | None = None
+        """The mean that is subtracted in `_buffer`."""
+
+    @torch.no_grad()
+    def prepare(self, mean: Vector) -> None:
+        """Compute the parameters that test a mean ahead of time, for a model with one fragment.
+
+        Training may continue meanwhile. They take 4 bytes each, and their memory is kept.
+        """
+        parameters, self._prepared = self._outer.parameters, None
+        if self._buffer is None:
+            self._buffer = spool.empty_like(parameters)
+        for span in spool.spans(len(parameters)):
+            torch.sub(parameters[span], mean[span], out=self._buffer[span])
+            advance()
+        self._prepared = weakref.ref(mean)
 
     def passes_probe(self, fragment: int, mean: Vector, rows: int) -> bool:
         """Test a mean on a few rows. A failure may be noise, which `test` decides."""
@@ -121,6 +140,8 @@ class Scorer:
         return ours, theirs
 
     def _stepped(self, fragment: int, update: Vector) -> Tensor:
+        if self._buffer is not None and self._prepared and self._prepared() is update:
+            return self._buffer
         spans = self._outer.fragments.spans(fragment)
         return self._moved(fragment, ((span, update[span]) for span in spans))
 
@@ -129,7 +150,9 @@ class Scorer:
         """Return the outer parameters minus an update. Between steps, this takes the gradient's memory."""
         fragments, moved = self._outer.fragments, spool.clone(self._outer.parameters, None)
         for span, values in chunks:
-            fragments.scatter(fragments.read(moved, fragment, span) - values, fragment, moved, span)
+            fragments.scatter(
+                fragments.read(moved, fragment, span).sub_(values), fragment, moved, span
+            )
             spool.release(values)
         return moved
 

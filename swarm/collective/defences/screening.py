@@ -90,6 +90,8 @@ class Screening(Defence):
         if evaluator := replica.learner.evaluator:
             margin = SAME_DATA if self._same_data else OTHER_DATA
             self._scorer, self.computes_loss = Scorer(replica.outer, evaluator, margin, rng), True
+        # Another fragment's outer step would change the parameters during the preparation.
+        self._prepares_tests = replica.keeps_buffers and len(replica.fragments) == 1
         self._tracks: dict[int, Track] = {}
         if self._same_data:
             sketcher = Sketcher(context.rng.getrandbits(63))
@@ -135,7 +137,7 @@ class Screening(Defence):
             )  # fmt: skip
             with self._averager.bounding(f"{OUTER}/{wanted.fragment}", exam.inputs):
                 averaged = await average()
-            ballot.is_testing = True
+            ballot.is_testing = not self._prepares_tests  # if it is slow, training continues
             if not self._replica.version:
                 self.trust.began_with(averaged.group)
             await codec.run_own(exam.measure, averaged)
@@ -143,6 +145,9 @@ class Screening(Defence):
             if exam.is_suspect and self._rejected_in_row < FAULTS_MAX:
                 exam.objection = "the mean includes faulty work"
             if self._scorer and not exam.objection:
+                if self._prepares_tests:
+                    await codec.run_own(self._scorer.prepare, averaged.vector)
+                ballot.is_testing = True
                 rows = probe_rows(own.samples, self._batch)
                 await compute.run_own(exam.test, averaged, self._scorer, rows)
             round_s = trio.current_time() - began_s

@@ -39,6 +39,8 @@ class OuterMethod(ABC):
     """Encodes proposals and means. None takes the run's `collective.codec`."""
     spool_folder: Path | None = None
     """A directory for large temporary vectors."""
+    spools_copies = False
+    """A `shared_copy` does not fit in memory."""
 
     def __init__(self, spec: CollectiveSpec, fragments: Fragments, parameters: Tensor) -> None:
         self.fragments = fragments
@@ -107,7 +109,10 @@ class OuterMethod(ABC):
 
     def shared_copy(self) -> Self:
         """Return a method with a copy of the shared state, and no private state yet."""
-        copied = type(self)(self._spec, self.fragments, self.parameters)
+        like = self.parameters
+        if self.spools_copies:  # the new vectors are placed like this one
+            like = spool.offloaded(len(like), like.dtype, self.spool_folder)
+        copied = type(self)(self._spec, self.fragments, like)
         copied._statistics = self._statistics
         for name, vector in copied.vectors().items():
             spool.copy_into(vector, self.vectors()[name])
@@ -120,12 +125,15 @@ class OuterMethod(ABC):
             self._statistics[piece.start : piece.end] = piece.name in names
 
     @torch.no_grad()
-    def outer_gradient(self, local: Tensor, fragment: int, folder: Path | None = None) -> Tensor:
+    def outer_gradient(
+        self, local: Tensor, fragment: int, folder: Path | None = None, *, out: Tensor | None = None
+    ) -> Tensor:
         """Return the outer parameters minus the local ones (n,), for one fragment: (size,).
 
-        A large result is spooled in `folder`, if given. Raises NonFiniteError.
+        Without `out`, a large result is spooled in `folder`, if given. Raises NonFiniteError.
         """
-        gradient = spool.empty(self.fragments.size(fragment), self.parameters.dtype, folder)
+        size, dtype = self.fragments.size(fragment), self.parameters.dtype
+        gradient = spool.empty(size, dtype, folder) if out is None else out
         for span in self.fragments.spans(fragment):
             spool.release(self._outer_gradient(local, fragment, span, gradient[span]))
         return gradient
@@ -135,8 +143,11 @@ class OuterMethod(ABC):
         self, local: Tensor, fragment: int, earlier: Tensor, *, out: Tensor
     ) -> Tensor:
         """Return the outer gradient minus an earlier one, which `out` may be. Raises NonFiniteError."""
-        for span in self.fragments.spans(fragment):
-            torch.sub(self._outer_gradient(local, fragment, span), earlier[span], out=out[span])
+        spans = self.fragments.spans(fragment)
+        block = torch.empty(spans[0].stop, dtype=self.parameters.dtype)
+        for span in spans:
+            now = self._outer_gradient(local, fragment, span, block[: span.stop - span.start])
+            torch.sub(now, earlier[span], out=out[span])
             spool.release(earlier[span])
             spool.release(out[span])
         return out
@@ -166,7 +177,8 @@ class OuterMethod(ABC):
             if kept:
                 mixed = mixed.lerp(self.fragments.read(local, fragment, span), kept)
             if since is not None:
-                mixed = mixed - since[span].to(local)
+                own = self.fragments.read(local, fragment, span)
+                mixed = torch.sub(mixed, since[span].to(local), out=own)
                 spool.release(since[span])
             self.fragments.scatter(mixed, fragment, local, span)
             advance()
@@ -220,11 +232,16 @@ class OuterMethod(ABC):
                 require_finite(values)
                 spool.release(values)
             advance()
-        for span in spans:
-            blocks = compute(span)
-            if span is spans[0]:
-                require_finite(*blocks)
-            for values, vector in zip(blocks, vectors, strict=True):
+        first = compute(spans[0])
+        require_finite(*first)
+        self._write(fragment, vectors, lambda span: first if span == spans[0] else compute(span))
+
+    def _write(
+        self, fragment: int, vectors: Sequence[Tensor], compute: Callable[[slice], Sequence[Tensor]]
+    ) -> None:
+        """Like `_update`, for values that are known to be finite. They may be computed in place."""
+        for span in self.fragments.spans(fragment):
+            for values, vector in zip(compute(span), vectors, strict=True):
                 self.fragments.scatter(values, fragment, vector, span)
                 spool.release(values)
             advance()

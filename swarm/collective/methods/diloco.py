@@ -6,6 +6,10 @@ Streaming DiLoCo (2025, arXiv:2501.18512, algorithm 2).
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Iterable
+from typing import Final
+
 import torch
 from torch import Tensor
 
@@ -16,7 +20,13 @@ from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.methods.layout import Fragments as Fragments
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.exact import multiply_add
+from murmura.swarm.hosting.finite import largest
 from murmura.swarm.hosting.flat import zeros_like
+from murmura.swarm.hosting.progress import advance
+
+_SAFE_VALUE: Final = 1e20
+_SAFE_FACTOR: Final = 1e5
+"""A step multiplies a value by at most three factors, and float32 reaches 3e38."""
 
 
 class Outer(OuterMethod):
@@ -35,17 +45,45 @@ class Outer(OuterMethod):
         rates = rates or OuterRates(self._spec.outer_rate, self._spec.outer_momentum)
         read, rate, decay = self.fragments.read, 1.0 if last else rates.rate, rates.momentum
 
-        def stepped(span: slice) -> tuple[Tensor, Tensor]:
+        def stepped(span: slice, *, in_place: bool = False) -> tuple[Tensor, Tensor]:
             momentum = ahead = block = mean[span]
-            if decay:  # each further vector is new memory, which costs more than the sum
-                momentum = read(self.momentum, fragment, span).mul(decay).add_(block)
-                ahead = block if last else multiply_add(block, momentum, decay)  # Nesterov's
             before = read(self.parameters, fragment, span)
-            parameters = multiply_add(before, ahead, -rate)
-            if self._statistics is not None:
+            if decay:  # each further vector is new memory, which costs more than the sum
+                momentum = read(self.momentum, fragment, span)
+                momentum = torch.mul(momentum, decay, out=momentum if in_place else None).add_(
+                    block
+                )
+                ahead = block if last else multiply_add(block, momentum, decay)  # Nesterov's
+            if self._statistics is None:
+                parameters = multiply_add(before, ahead, -rate, out=before if in_place else None)
+            else:
                 plain = read(self._statistics, fragment, span)
-                parameters = torch.where(plain, before - block, parameters)
+                parameters = torch.where(plain, before - block, multiply_add(before, ahead, -rate))
             spool.release(block)
             return parameters, momentum
 
-        self._update(fragment, (self.parameters, self.momentum), stepped)
+        vectors = self.parameters, self.momentum
+        if self._stays_finite(fragment, mean, rate, decay):
+            self._write(fragment, vectors, functools.partial(stepped, in_place=True))
+        else:
+            self._update(fragment, vectors, stepped)
+
+    def _stays_finite(self, fragment: int, mean: Vector, rate: float, decay: float) -> bool:
+        """Tell whether bounds on the inputs rule out an overflow, which saves a trial step."""
+        spans, read = self.fragments.spans(fragment), self.fragments.read
+        if len(spans) == 1:
+            return False  # a single block is computed only once anyway
+        bound = _bound(spool.blocks(mean)) if isinstance(mean, Tensor) else mean.bound()
+        if not (bound <= _SAFE_VALUE and max(abs(rate), abs(decay)) <= _SAFE_FACTOR):
+            return False
+        vectors = self.parameters, self.momentum
+        return _bound(read(v, fragment, span) for v in vectors for span in spans) <= _SAFE_VALUE
+
+
+def _bound(blocks: Iterable[Tensor]) -> float:
+    """Return an upper bound of the absolute values, or NaN."""
+    total = 0.0
+    for block in blocks:
+        total += largest(block)
+        advance()
+    return total

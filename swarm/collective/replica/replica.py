@@ -56,6 +56,8 @@ class Replica:
     ) -> None:
         self._folder = folder
         self._spare_bytes = spare_bytes
+        self.cache_bytes = spool.spare_share(spare_bytes or 0)
+        """What one cache of a round may take."""
         named = [(name, parameter.numel()) for name, parameter in learner.named_parameters()]
         names = cut(named, count=spec.fragments, order=spec.order)
         self.learner = learner
@@ -67,6 +69,8 @@ class Replica:
         self.fragments = Fragments(learner.layout, names)
         self.outer = (method or method_named(spec.method))(spec, self.fragments, learner.flat)
         self.outer.spool_folder = folder
+        if spare_bytes is not None and spool.is_large(self.outer.parameters.nbytes):
+            self.outer.spools_copies = self.outer_bytes > spare_bytes
         self.histories = [History() for _ in names]
         """Updated on the compute thread together with the outer state."""
         self.ancestry = Ancestry.of(0, FIRST_HASH)
@@ -78,7 +82,19 @@ class Replica:
         """By fragment: a round's version, and the outer gradient possibly submitted before a crash."""
         self._proposed: dict[int, tuple[Tensor, Tensor | None]] = {}
         """By fragment: the outer gradient of the current round, and what was sent for it."""
+        self._recycled: dict[int, Tensor] = {}
+        """By fragment: the memory of its last outer gradient. New memory costs five times as much."""
         self.inner.restart(self._base)
+
+    @property
+    def outer_bytes(self) -> int:
+        return sum(vector.nbytes for vector in self.outer.vectors().values())
+
+    @property
+    def keeps_buffers(self) -> bool:
+        """Whether the model is large, and two further copies of it can stay in memory to save time."""
+        size = self.outer.parameters.nbytes
+        return spool.is_large(size) and 2 * size <= self.cache_bytes
 
     @property
     def _base(self) -> Base:
@@ -109,6 +125,8 @@ class Replica:
 
     def outer_gradient(self, fragment: int) -> Tensor:
         """Return the outer gradient of a fragment. Raises NonFiniteError."""
+        if (recycled := self._recycled.pop(fragment, None)) is not None:
+            return self.outer.outer_gradient(self.learner.flat, fragment, out=recycled)
         fits = self._spare_bytes is None or 4 * self.fragments.size(fragment) <= self._spare_bytes
         return self.outer.outer_gradient(
             self.learner.flat, fragment, None if fits else self._folder
@@ -159,6 +177,8 @@ class Replica:
             )
         kept = self.spec.kept_share(overlapped=overlapped and self.inner.keeps_progress)
         self.outer.mix_into(local, fragment, kept=kept, since=since)
+        if gradient is not None and self.traits.streams and self.keeps_buffers:
+            self._recycled[fragment] = gradient
         self.inner.applied(history)
         self.inner.restart(self._base)
 
