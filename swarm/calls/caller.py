@@ -142,12 +142,12 @@ class Caller:
         traffic = self._traffic.of(service)
         traffic.calls += 1
         deadline = ProgressDeadline(deadline_s, rate_min)
-        on_slice = deadline.moved if rate_min < math.inf else None
+        progress = deadline if rate_min < math.inf else None
         try:
             with deadline.scope:
                 await self._call_pauses.none(peer)
                 with self._call_pauses.call(peer):
-                    return await self._call(peer, service, message, tensors, into, on_slice)
+                    return await self._call(peer, service, message, tensors, into, progress)
             raise trio.TooSlowError
         except trio.TooSlowError as error:
             traffic.failures += 1
@@ -191,9 +191,9 @@ class Caller:
         message: Any,
         tensors: Sequence[WireTensor],
         into: Sequence[memoryview],
-        on_slice: Callable[[int], None] | None,
+        progress: ProgressDeadline | None,
     ) -> Answer:
-        pooled = await self._send_request(peer, service, message, tensors, on_slice)
+        pooled = await self._send_request(peer, service, message, tensors, progress)
         try:
             answer = await self._receive_answer(pooled, into)
         except _RefusedRequest as refused:
@@ -211,12 +211,12 @@ class Caller:
         service: str,
         message: Any,
         tensors: Sequence[WireTensor],
-        on_slice: Callable[[int], None] | None,
+        progress: ProgressDeadline | None,
     ) -> PooledChannel:
         """Acquire a channel, send a request on it and return the channel."""
         for fresh in (False, True):
             pooled = await self._pool.take(peer, service, fresh=fresh)
-            pooled.channel.on_slice = on_slice
+            pooled.channel.deadline = progress
             try:
                 await self._send(pooled, FrameKind.REQUEST, message, tensors)
                 return pooled

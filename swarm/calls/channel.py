@@ -29,6 +29,7 @@ from murmura.protocols.frames import (
 )
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Stream, StreamClosedError
+from murmura.swarm.calls.deadline import ProgressDeadline
 from murmura.swarm.calls.guard import Pace
 from murmura.swarm.calls.messages import WireTensor
 from murmura.swarm.calls.rates import UNLIMITED, Rates
@@ -37,6 +38,7 @@ from murmura.swarm.calls.traffic import Traffic
 SMALL_BYTES: Final = 64 * 1024
 """Copying this much takes about 3 microseconds; a system call through the event loop about 20."""
 
+_SLICE_MAX_S: Final = 16.0
 _MAPPED_BYTES_MIN: Final = 1 << 20
 """Tensors this large use mmap: zeroing a bytearray would block the event loop for 0.3 s per GB."""
 
@@ -88,8 +90,8 @@ class Channel:
         self._rates = rates
         self._unpaid_bytes = 0  # received, not yet taken from the rate limit
         self._pending = memoryview(b"")  # received, not yet consumed
-        self.on_slice: Callable[[int], None] | None = None
-        """Called with the size of each slice before it is sent or received."""
+        self.deadline: ProgressDeadline | None = None
+        """Extended for each slice before it is sent or received."""
 
     @property
     def peer(self) -> PeerID:
@@ -98,6 +100,13 @@ class Channel:
     @property
     def relayed(self) -> bool:
         return self._stream.relayed
+
+    @property
+    def _slice_bytes(self) -> int:
+        """A slice earns its time in advance, so a low rate needs small ones to notice a stall."""
+        if self.deadline is None:
+            return self._pace.slice_bytes
+        return min(self._pace.slice_bytes, math.ceil(self.deadline.rate_min * _SLICE_MAX_S))
 
     def readable(self) -> bool:
         """Return whether data is pending. Between calls, that means the channel cannot be reused."""
@@ -202,14 +211,14 @@ class Channel:
         filled = min(len(self._pending), spec.byte_count)
         data[:filled] = self._pending[:filled]
         self._pending = self._pending[filled:]
-        step = self._rates.download_part(self._pace.slice_bytes)
+        step = self._rates.download_part(self._slice_bytes)
         for start in range(filled, spec.byte_count, step):
             await self._receive_part(data[start : start + step])
         return WireTensor(spec, data)
 
     async def _receive_part(self, part: memoryview) -> None:
-        if self.on_slice is not None:
-            self.on_slice(len(part))
+        if self.deadline is not None:
+            self.deadline.moved(len(part))
         await self._rates.receiving(len(part))  # our own limit is not the peer's slowness
         with self._paced(len(part), "a tensor stopped arriving"):
             await self._stream.receive_into(part)
@@ -240,11 +249,11 @@ class Channel:
         self._pending = memoryview(chunk if len(parts) == 1 else b"".join(parts))
 
     async def _send_paced(self, data: memoryview) -> None:
-        step = self._rates.upload_part(self._pace.slice_bytes)
+        step = self._rates.upload_part(self._slice_bytes)
         for start in range(0, len(data), step):
             part = data[start : start + step]
-            if self.on_slice is not None:
-                self.on_slice(len(part))
+            if self.deadline is not None:
+                self.deadline.moved(len(part))
             await self._rates.sending(len(part))
             with self._paced(len(part), "it stopped reading"):
                 await self._stream.send_all(part)

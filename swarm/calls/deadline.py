@@ -16,10 +16,10 @@ class ProgressDeadline:
 
     def __init__(self, grace_s: float, rate_min: float) -> None:
         self._grace_s = grace_s
-        self._rate_min = rate_min
+        self.rate_min = rate_min
         self.scope = trio.CancelScope(deadline=trio.current_time() + grace_s)
 
     def moved(self, amount: int) -> None:
         """Allow time for one bounded piece. Repeated pieces must not be counted."""
         deadline = min(self.scope.deadline, trio.current_time() + self._grace_s)
-        self.scope.deadline = deadline + amount / self._rate_min
+        self.scope.deadline = deadline + amount / self.rate_min

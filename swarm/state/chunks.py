@@ -36,6 +36,8 @@ from murmura.swarm.state.manifest import Manifest, manifest_untrusted
 log = logging.getLogger(__name__)
 
 _CHUNK_S = 20.0
+CHUNK_BYTES_PER_S_MIN = 4096.0
+"""Each chunk in flight may be this slow: it shares the donor's uplink with others, and with rounds."""
 _MANIFEST_S = 10.0
 PREPARE_BYTES_PER_S = 10e6
 """The slowest that a donor may copy and hash a state."""
@@ -155,9 +157,12 @@ class ChunkFetch:
         async with trio.open_nursery() as nursery:
             arrived = trio.Event()
             before, stalled_at_s = 0, trio.current_time() + _STALLED_S
+            asked_s: dict[ChunkRequest, float] = {}
 
             async def ask(request: ChunkRequest) -> None:
+                asked_s[request] = trio.current_time()
                 await self._chunk(plan, target, manifest, request)
+                asked_s.pop(request, None)
                 arrived.set()
 
             while not (plan.done or plan.stuck):
@@ -170,7 +175,10 @@ class ChunkFetch:
                 if plan.bytes_done > before:
                     before, stalled_at_s = plan.bytes_done, trio.current_time() + _STALLED_S
                 elif trio.current_time() >= stalled_at_s:
-                    break
+                    # A request that has outlived its first deadline is receiving data.
+                    if min(asked_s.values(), default=math.inf) > trio.current_time() - _CHUNK_S:
+                        break
+                    stalled_at_s = trio.current_time() + _CHUNK_S
                 self._progress(plan.bytes_done, manifest.byte_count)
             nursery.cancel_scope.cancel()  # a duplicate chunk may still be in flight
         if plan.stuck:
@@ -185,8 +193,9 @@ class ChunkFetch:
         call = StateCall(part=self._part, version=manifest.version, chunk=request.chunk)
         try:
             answer = await self._caller.call(
-                request.donor, self._service, encode(call), deadline_s=_CHUNK_S
-            )
+                request.donor, self._service, encode(call),
+                deadline_s=_CHUNK_S, rate_min=CHUNK_BYTES_PER_S_MIN,
+            )  # fmt: skip
             with self._caller.guard.blaming(request.donor):
                 reply = decode_untrusted(StateReply, answer.message)
                 data = _one_tensor_untrusted(answer)
