@@ -3,12 +3,13 @@
 A mode offers a part at every version (`offer`). When one is due, it is copied on the compute thread
 and written on another thread, one write at a time. A version that comes due during a write is
 skipped. If the disk is full or missing, training continues and `status` reports it.
-A large part is not copied: the compute thread streams it to its file, and the other thread syncs it.
+Without memory for a copy of a large part, the compute thread streams it to its file, and the other thread syncs it.
 Parts are independent: a failure in one does not keep the next from being written.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import shutil
 import time
@@ -28,7 +29,7 @@ from murmura.node.host.logs import DISPLAY
 from murmura.protocols.ids import RunID
 from murmura.swarm.state.abandoned import Abandoned, scan_abandoned, surplus
 from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.cadence import Cadence, OwnCadence
+from murmura.swarm.state.cadence import Cadence, OwnCadence, spacing_s
 from murmura.swarm.state.checkpoint import (
     FOLDER,
     Checkpoint,
@@ -74,6 +75,8 @@ class Checkpoints:
         }
         self._cadences = defaultdict[str, Cadence](lambda: Cadence(**every))
         self._own_cadences = defaultdict[str, OwnCadence](lambda: OwnCadence(**every))
+        self._sizes: dict[str, int] = {}
+        """By part: the size of the last checkpoint that this process wrote."""
         self._here: list[Checkpoint] = []
         self._refused: dict[str, str] = {}
         """Path -> why it is not used."""
@@ -159,9 +162,11 @@ class Checkpoints:
             await self.save_best()
             return
         cadence = (self._own_cadences if any_version else self._cadences)[part.name]
-        cadence.size_bytes = part.cadence_bytes or cadence.size_bytes
+        cadence.size_bytes = part.cadence_bytes or self._size_bytes
         if not self.enabled or not cadence.is_due(trio.current_time(), part.version):
             return
+        if self._spares_disk and not all(map(self._is_here, part.base())):
+            return  # it stays due, and follows the next checkpoint of its base
         if not self._offered.statistics().tasks_waiting_receive:
             self._skipped += 1
             log.debug(
@@ -169,7 +174,7 @@ class Checkpoints:
             )
             return
         try:
-            version, tensors, facts = await self._copy(part, compute)
+            version, tensors, facts = await self._copy(part, compute, compute.spare_bytes)
             # Never block: if the writer is no longer available, skip this checkpoint.
             self._send.send_nowait((part, version, tensors, facts))
             self._own_cadences[part.name].wrote(trio.current_time(), version)
@@ -187,6 +192,7 @@ class Checkpoints:
         if not self.enabled:
             return
         cadence = self._own_cadences[part.name]
+        cadence.size_bytes = self._size_bytes
         if cadence.is_due(trio.current_time(), part.version):
             cadence.wrote(trio.current_time(), part.version)
             await self.save(part, compute)
@@ -245,6 +251,7 @@ class Checkpoints:
     async def forget(self, part: str) -> None:
         """Delete the checkpoints of a part that this node no longer holds."""
         self._own_cadences.pop(part, None)
+        self._sizes.pop(part, None)
         self._part_problems.pop(part, None)
         gone = [c for c in self._here if c.manifest.part == part]
         if gone:
@@ -322,6 +329,16 @@ class Checkpoints:
 
     # --- helpers ---
 
+    @property
+    def _size_bytes(self) -> int:
+        return sum(self._sizes.values()) + self.best.size_bytes
+
+    @property
+    def _spares_disk(self) -> bool:
+        """Whether the size of the checkpoints, rather than a setting, decides how often they are written."""
+        every_s, every = self._config.checkpoint_every_s, self._config.checkpoint_every_steps
+        return every is None and spacing_s(every_s, self._size_bytes) > every_s
+
     def _is_here(self, part: Part) -> bool:
         try:
             order = part.facts(part.version).epoch, part.version
@@ -334,8 +351,11 @@ class Checkpoints:
             for c in self._here
         )
 
-    async def _copy(self, part: Part, compute: ComputeThread) -> tuple[int, Copied, PartFacts]:
-        (version, copied), cpu_s = await compute.run_own(_costed, lambda: self._capture(part))
+    async def _copy(
+        self, part: Part, compute: ComputeThread, spare_bytes: int = 0
+    ) -> tuple[int, Copied, PartFacts]:
+        capture = functools.partial(self._capture, part, spare_bytes)
+        (version, copied), cpu_s = await compute.run_own(_costed, capture)
         self._cpu_s += cpu_s
         try:
             return version, copied, part.facts(version)
@@ -343,14 +363,16 @@ class Checkpoints:
             await _discard(copied)
             raise
 
-    def _capture(self, part: Part) -> tuple[int, Copied]:
+    def _capture(self, part: Part, spare_bytes: int) -> tuple[int, Copied]:
         """On the compute thread. Raises OSError."""
-        from murmura.swarm.hosting.spool import is_large
+        from murmura.swarm.hosting.spool import is_large, spare_share, staged
         from murmura.swarm.state.checkpoint_tensors import Draft
 
         if part.live is not None:
             version, tensors = part.live()
-            if is_large(sum(tensor.nbytes for tensor in tensors.values())):
+            if is_large(size := sum(tensor.nbytes for tensor in tensors.values())):
+                if size <= spare_share(spare_bytes):
+                    return version, {name: staged(tensor) for name, tensor in tensors.items()}
                 return version, Draft(self._folder, self._run, part.name, version, tensors)
         return part.snapshot()
 
@@ -404,8 +426,7 @@ class Checkpoints:
             self._note_failure(part.name, error)
             return False
         self._cpu_s += cpu_s
-        self._own_cadences[part.name].size_bytes = written.manifest.byte_count
-        self._cadences[part.name].size_bytes = written.manifest.byte_count
+        self._sizes[part.name] = written.manifest.byte_count
         self._write_seconds = round(trio.current_time() - began_s, 3)
         self._written += 1
         if self._disk_problem or part.name in self._part_problems:

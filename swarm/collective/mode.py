@@ -379,7 +379,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             return own_note(stored).base == note.base
 
         part = self._own.part(replica.learner, note)
-        return (dataclasses.replace(part, needs=(OUTER,), matches=matches),)
+        return (dataclasses.replace(part, needs=(OUTER,), base=self._outer_part, matches=matches),)
 
     def _outer_part(self) -> Sequence[Part]:
         replica = self._model

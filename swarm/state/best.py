@@ -100,6 +100,12 @@ class BestStore:
             return (*self._pending, *self._stored)
 
     @property
+    def size_bytes(self) -> int:
+        """The size of one stored model; 0 if there is none."""
+        with self._lock:
+            return max((c.manifest.byte_count for c in self._stored.values()), default=0)
+
+    @property
     def dirty(self) -> bool:
         """Whether `flush` has anything to write."""
         return self._folder is not None and (bool(self._pending) or self.history != self._written)

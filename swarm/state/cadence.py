@@ -15,16 +15,17 @@ from typing import Final
 _PACE_OVER: Final = 32
 """Number of versions over which the step rate is measured."""
 _PACE_MIN: Final = 4
-BYTES_PER_S: Final = 5e6
-"""Mean write rate per part (0.4 TB a day). Saving a large model every minute wears out a disk in a year."""
-LOSS_MAX_S: Final = 1800.0
-"""Limiting disk wear never puts more work than this at risk."""
+BYTES_PER_S: Final = 2.5e6
+"""A node's mean write rate, 9 GB an hour. Saving a large model every minute wears out a disk in a year."""
+LOSS_MAX_S: Final = 3600.0
+"""The longest spacing for the disk's sake. `Cadence` may double it by rounding."""
 _PACE_KNOWN_S: Final = 300.0
 """After this time, the step rate counts as known regardless of the number of versions."""
 
 
-def _spacing_s(every_s: float, size_bytes: int, limit_s: float) -> float:
-    return max(every_s, min(size_bytes / BYTES_PER_S, limit_s))
+def spacing_s(every_s: float, size_bytes: int) -> float:
+    """Return the least time between checkpoints, if all of a node's parts together have this size."""
+    return max(every_s, min(size_bytes / BYTES_PER_S, LOSS_MAX_S))
 
 
 class Cadence:
@@ -40,7 +41,7 @@ class Cadence:
         self._every = every
         self._seen: deque[tuple[float, int]] = deque(maxlen=_PACE_OVER)
         self.size_bytes = 0
-        """Size of the last checkpoint. Large ones are written less often."""
+        """The size of all parts on this node. Large ones are written less often."""
 
     def is_due(self, now_s: float, version: int) -> bool:
         """Record that a version was reached, and return whether to save it."""
@@ -56,9 +57,8 @@ class Cadence:
         if last - first < _PACE_MIN and last_s - first_s < _PACE_KNOWN_S:
             return None
         per_version_s = max((last_s - first_s) / (last - first), 1e-6)
-        # Rounding up to a power of two may double the spacing.
-        spacing_s = _spacing_s(self._every_s, self.size_bytes, LOSS_MAX_S / 2)
-        exponent = math.ceil(math.log2(max(1.0, spacing_s / per_version_s)))
+        versions = spacing_s(self._every_s, self.size_bytes) / per_version_s
+        exponent = math.ceil(math.log2(max(1.0, versions)))
         return 1 << min(exponent, 62)
 
 
@@ -70,7 +70,7 @@ class OwnCadence:
         self._every = every
         self._written: tuple[float, int] | None = None
         self.size_bytes = 0
-        """Size of the last checkpoint. Large ones are written less often."""
+        """The size of all parts on this node. Large ones are written less often."""
 
     def is_due(self, now_s: float, version: int) -> bool:
         """Return whether to save this version. The first with any progress to lose is saved."""
@@ -81,7 +81,7 @@ class OwnCadence:
             return False
         if self._every is not None:
             return abs(version - before) >= self._every
-        return now_s - written_s >= _spacing_s(self._every_s, self.size_bytes, LOSS_MAX_S)
+        return now_s - written_s >= spacing_s(self._every_s, self.size_bytes)
 
     def wrote(self, now_s: float, version: int) -> None:
         self._written = now_s, version

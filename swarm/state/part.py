@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -49,5 +49,7 @@ class Part:
     live: Callable[[], tuple[int, Mapping[str, Tensor]]] | None = None
     """Like `snapshot` without the copies, so that a large state can be streamed. The tensors may be
     on any device, and are valid until the compute thread's next task."""
+    base: Callable[[], Sequence[Part]] = tuple
+    """Returns the parts whose present state it continues. Without their checkpoints, its own is useless."""
     cadence_bytes: int = 0
-    """The size that spaces its checkpoints, if parts of unequal size must agree. 0: its own."""
+    """The size that spaces its checkpoints, if parts of unequal size must agree. 0: the node's total."""

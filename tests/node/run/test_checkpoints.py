@@ -32,6 +32,8 @@ RUN = RunID(bytes(32))
 class Inline:
     """Does the compute thread's work at once."""
 
+    spare_bytes = 0
+
     async def run_own(self, fn: Callable[..., Any], *args: Any) -> Any:
         return fn(*args)
 

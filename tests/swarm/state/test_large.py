@@ -4,7 +4,8 @@ import dataclasses
 import errno
 import math
 import os
-from contextlib import asynccontextmanager
+import threading
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 import torch
@@ -14,7 +15,7 @@ import trio.testing
 from murmura.protocols.replies import Hello
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.validation import Validation
-from murmura.swarm.calls import Caller, Service
+from murmura.swarm.calls import Caller, Rates, Service
 from murmura.swarm.hosting import spool
 from murmura.swarm.state import checkpoint_tensors, transfer
 from murmura.swarm.state.best import BestStore
@@ -57,10 +58,10 @@ def full_disk(*_):
 
 
 @asynccontextmanager
-async def serving(answer):
+async def serving(answer, **options):
     async with MemoryNetwork.open() as network:
         await Service(
-            network.join(DONOR), STATE_SERVICE, answer=answer, accept=lambda *_: None
+            network.join(DONOR), STATE_SERVICE, answer=answer, accept=lambda *_: None, **options
         ).start()
         yield Caller(network.join(JOINER), hello=Hello())
 
@@ -189,10 +190,54 @@ def test_a_responsive_donor_gets_time_for_its_manifest(monkeypatch, copy_s, sile
 
 
 @pytest.mark.parametrize("step_s", [1, 7, 1200])
-def test_large_checkpoints_are_spaced_but_never_hours_apart(step_s):
+def test_the_largest_checkpoints_are_an_hour_apart_or_two_if_nodes_must_agree(step_s):
     shared, own = Cadence(every_s=60), OwnCadence(every_s=60)
     shared.size_bytes = own.size_bytes = 100 << 30
     first_s = next(v * step_s for v in range(10**5) if shared.is_due(v * step_s, v))
-    assert LOSS_MAX_S / 2 <= first_s <= LOSS_MAX_S
+    assert LOSS_MAX_S <= first_s < 2 * LOSS_MAX_S
     own.wrote(0, 1)
     assert (own.is_due(LOSS_MAX_S - 1, 2), own.is_due(LOSS_MAX_S, 2)) == (False, True)
+
+
+@pytest.mark.parametrize(("spare_bytes", "on_compute_thread"), [(0, True), (1 << 30, False)])
+def test_with_spare_memory_a_large_part_is_written_while_training_continues(
+    tmp_path, monkeypatch, spare_bytes, on_compute_thread
+):
+    treat_as_large(monkeypatch)
+    tensors, threads = {name: tensor.clone() for name, tensor in MIXED.items()}, set()
+
+    def write_all(file, data, write_all=checkpoint_tensors.write_all):
+        threads.add(threading.current_thread())
+        write_all(file, data)
+
+    monkeypatch.setattr(checkpoint_tensors, "write_all", write_all)
+    monkeypatch.setattr(COMPUTE, "spare_bytes", spare_bytes)
+
+    async def body(checkpoints, _):
+        while not checkpoints._offered.statistics().tasks_waiting_receive:  # noqa: ASYNC110
+            await trio.sleep(0.005)
+        await checkpoints.offer(live(tensors), COMPUTE)
+        tensors["b"].zero_()  # the next step
+        while not (found := await checkpoints.scan()):  # noqa: ASYNC110
+            await trio.sleep(0.005)
+        torch.testing.assert_close(await checkpoints.load(found[0], None), MIXED, rtol=0, atol=0)
+
+    with_checkpoints(tmp_path, body)
+    assert (threading.current_thread() in threads) == on_compute_thread
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_s", "arrives"), [(25_000, True), (12_000, True), (1000, False)]
+)
+def test_a_state_arrives_over_a_slow_uplink_but_not_at_a_trickle(bytes_per_s, arrives):
+    tensors = {"w": torch.arange(800_000.0)}
+    snapshots = Snapshots(lambda _: live(tensors), COMPUTE, COMPUTE)
+
+    async def main():
+        async with serving(snapshots.answer, rates=Rates(upload_bytes_per_s=bytes_per_s)) as caller:
+            fetch = Fetch(caller, COMPUTE, expected_specs(tensors), part="p", version=3)
+            with suppress(FetchError):
+                return torch.equal((await fetch.run([DONOR])).tensors["w"], tensors["w"])
+            return False
+
+    assert trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0)) == arrives
