@@ -18,7 +18,7 @@ import hashlib
 import itertools
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
@@ -147,7 +147,7 @@ class _Sum:
     encoded: Chunk | None = None
 
 
-def digest_of(chunks: Sequence[Chunk]) -> bytes:
+def digest_of(chunks: Iterable[Chunk]) -> bytes:
     """Hash a shard of a mean from its chunks' hashes, so that it can be computed incrementally."""
     return _digest_of_hashes([_hash(chunk) for chunk in chunks])
 

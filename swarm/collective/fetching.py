@@ -22,10 +22,11 @@ from murmura.swarm.collective.replay import Replay
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History, history_untrusted
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.hosting import spool
 from murmura.swarm.mode import RunContext
 from murmura.swarm.resources import Resources
 from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError
+from murmura.swarm.state.transfer import Fetch, FetchError, run_sized
 
 log = logging.getLogger(__name__)
 
@@ -156,9 +157,12 @@ class Fetcher:
     async def _replayed(self, wanted: FetchState) -> tuple[dict[str, Tensor], History] | None:
         if self._replay is None:
             return None
+        size, ours = self._replica.outer_bytes, self._replica.histories[wanted.fragment]
+        if spool.is_large(size) and not await self._replay.is_offered(wanted, ours):
+            return None
         async with self._outer_lock:
             ours = self._replica.histories[wanted.fragment]
-            copied = await self._codec.run_own(self._replica.outer.shared_copy)
+            copied = await run_sized(self._codec, size, self._replica.outer.shared_copy)
         return await self._replay.catch_up(wanted, ours, copied)
 
     async def _snapshot(self, wanted: FetchState) -> tuple[dict[str, Tensor], History]:

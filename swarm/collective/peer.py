@@ -216,6 +216,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         assert mean is not None
         wins = await self.defence.spot_check(wanted.check, mean.vector) if wanted.check else ()
         members = tuple(map(member_name, mean.weights))
+        before = self.replica.histories[fragment]
         history = History(wanted.version, wanted.hashes, members, wanted.plan)
         step = functools.partial(
             self.replica.apply, fragment, mean.vector, history,
@@ -229,7 +230,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             self._driver.feed(events.MeanApplied(trio.current_time(), fragment, finite=False))
             return
         if self.sync.replay and mean.chunks:
-            await self.sync.replay.record(fragment, history, wanted.rates, mean.shards, mean.chunks)
+            self.sync.replay.record(fragment, before, wanted.rates, mean)
         if fragment == 0:
             self._context.contributions.accept(wanted.version, self.workload.accepted_samples(mean))
         del mean, step  # the next local step need not share the memory with the mean
@@ -237,6 +238,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         if fragment == 0:
             self.defence.advanced()
         await self._hooks.averaged()
+        if self.sync.replay:
+            await self.sync.replay.trim(fragment)
         if len(members) > 1 and is_compared(history.hashes[0]):
             await self.sync.compare_bits(fragment)
 

@@ -8,11 +8,13 @@ from __future__ import annotations
 import functools
 import itertools
 import logging
-from collections import defaultdict
+import math
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from pathlib import Path
+from typing import Final
 
+import trio
 from torch import Tensor
 
 from murmura.protocols.collective.events import FetchState
@@ -26,36 +28,36 @@ from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging import codecs
 from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS
 from murmura.swarm.averaging.encoded import EncodedVector
-from murmura.swarm.averaging.exchange import Chunk, digest_of
+from murmura.swarm.averaging.exchange import IN_FLIGHT, Chunk, digest_of
 from murmura.swarm.averaging.parts import chunk_spans
 from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
 from murmura.swarm.collective.methods.base import OuterMethod
+from murmura.swarm.collective.past_rounds import UNHASHED, KeptRound, PastRounds
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.resources import Resources
+from murmura.swarm.state.chunks import CHUNK_BYTES_PER_S_MIN
+from murmura.swarm.state.transfer import run_sized
 
 log = logging.getLogger(__name__)
 
 REPLAY_SERVICE: Final = "replay"
 _SPARE_BYTES: Final = 64 << 20
-"""Memory for the past rounds of all fragments, with any method."""
+"""The least memory for the past rounds of all fragments. A node with spare memory takes more."""
 _SPARE_BYTES_PER_PARAMETER: Final = 2
 """The same for a method with its own codec, if that is more."""
 _HEADER_S: Final = 8.0
+_HASHED_PER_S: Final = 100e6
+"""Parameters. A member hashes a mean when it is first asked for it."""
 _CHUNK_S: Final = 120.0
-
-_Rounds: TypeAlias = dict[bytes, tuple[PastRound, tuple[Chunk, ...]]]
-"""Oldest first, by the lineage hash of the state before the round."""
 
 
 def can_replay(replica: Replica) -> bool:
-    """Tell whether means are compressed, and two rounds fit. A poll often takes one more round."""
-    if replica.outer.codec:
-        return True
-    codec = codecs.codec_of_means(codecs.CODECS[replica.spec.codec])
-    round_bytes = sum(spec.byte_count for spec in codec.specs(len(replica.outer.parameters)))
-    return not codec.direct and 2 * round_bytes <= _SPARE_BYTES
+    """Tell whether means are compressed. Otherwise two of them are as large as the state."""
+    means = codecs.codec_of_means(codecs.CODECS[replica.spec.codec])
+    return bool(replica.outer.codec) or not means.direct
 
 
 class Replay:
@@ -63,75 +65,92 @@ class Replay:
 
     Args:
       steps: the run's length.
+      folder: for rounds that do not fit in memory while a member needs them.
     """
 
-    def __init__(self, resources: Resources, replica: Replica, steps: int) -> None:
+    def __init__(
+        self, resources: Resources, replica: Replica, steps: int, folder: Path | None = None
+    ) -> None:
         self._caller, self._thread = resources.caller, resources.codec
         self._replica, self._steps = replica, steps
         self._rounds_kept = replica.traits.rounds_kept or HISTORY_MAX - 1
-        self._kept: dict[int, _Rounds] = defaultdict(dict)
-        self._replayed: dict[int, _Rounds] = {}
+        self._memory_bytes = max(_SPARE_BYTES, replica.cache_bytes)
+        self._kept = [self._new_rounds(index, folder) for index in range(len(replica.fragments))]
+        self._replayed: dict[int, PastRounds] = {}
         """By fragment: the rounds that led to a fetched state. They are kept if it is adopted."""
         self.rounds_replayed = 0
 
-    async def record(
-        self,
-        fragment: int,
-        history: History,
-        rates: OuterRates | None,
-        shards: Sequence[slice],
-        chunks: tuple[Chunk, ...],
-    ) -> None:
-        """Keep a round that has been applied."""
+    def _new_rounds(self, fragment: int, folder: Path | None) -> PastRounds:
+        outer, parameters = self._replica.outer, self._replica.fragments.size(fragment)
+        memory_bytes = self._memory_bytes * parameters // len(outer.parameters)
+        if outer.codec:
+            memory_bytes = max(memory_bytes, _SPARE_BYTES_PER_PARAMETER * parameters)
+        return PastRounds(self._rounds_kept, memory_bytes, folder)
+
+    def record(self, fragment: int, before: History, rates: OuterRates | None, mean: Mean) -> None:
+        """Keep the round that has just been applied to `before`. Call `trim` afterwards."""
+        history, kept = self._replica.histories[fragment], self._kept[fragment]
+        if not set(before.members) <= set(history.members):
+            kept.expect_request()
         past = PastRound(
             version=history.version,
             line=history.hashes[0],
             members=history.members,
-            shards=tuple(shard.stop - shard.start for shard in shards),
-            digest=await self._thread.run_own(digest_of, chunks),
+            shards=tuple(shard.stop - shard.start for shard in mean.shards),
+            digest=UNHASHED,
             rates=rates,
             plan=history.plan,
         )
-        self._keep(self._kept[fragment], fragment, history.hashes[1], past, chunks)
+        kept.add(history.hashes[1], KeptRound(past, mean.chunks))
+
+    async def trim(self, fragment: int) -> None:
+        await self._kept[fragment].trim()
+
+    def expect_request(self) -> None:
+        """A peer is downloading our state, and will need the rounds that pass meanwhile."""
+        for kept in self._kept:
+            kept.expect_request()
 
     def adopted(self, fragment: int) -> None:
         """The state that was fetched last is now ours, so others can replay its rounds from us."""
-        for lineage_hash, (past, chunks) in self._replayed.pop(fragment, {}).items():
-            self._keep(self._kept[fragment], fragment, lineage_hash, past, chunks)
-
-    def _keep(
-        self,
-        kept: _Rounds,
-        fragment: int,
-        lineage_hash: bytes,
-        past: PastRound,
-        chunks: tuple[Chunk, ...],
-    ) -> None:
-        kept[lineage_hash] = past, chunks
-        size = sum(tensor.data.nbytes for chunk in chunks for tensor in chunk)
-        outer, parameters = self._replica.outer, self._replica.fragments.size(fragment)
-        room = _SPARE_BYTES * parameters // len(outer.parameters)
-        if outer.codec:
-            room = max(room, _SPARE_BYTES_PER_PARAMETER * parameters)
-        while len(kept) > min(self._rounds_kept, room // size):
-            del kept[next(iter(kept))]
+        if replayed := self._replayed.pop(fragment, None):
+            for lineage_hash, kept in replayed.rounds.items():
+                self._kept[fragment].add(lineage_hash, kept)
 
     async def answer(self, incoming: Incoming) -> Answer:
         """Serve the round that followed a state. The response is empty if that state is our newest."""
         wanted = decode_untrusted(RoundWanted, incoming.message)
         if wanted.fragment >= len(self._replica.histories):
             raise RemoteProtocolError("there is no such fragment")
-        hashes, kept = self._replica.histories[wanted.fragment].hashes, self._kept[wanted.fragment]
+        hashes, rounds = (
+            self._replica.histories[wanted.fragment].hashes,
+            self._kept[wanted.fragment],
+        )
         if wanted.line == hashes[0] and wanted.chunk is None:
             return Answer()
-        if not _leads_to(kept, wanted.line, hashes):
+        if not rounds.leads_to(wanted.line, hashes):
             raise Refusal("not-here", "this peer does not have that round")
-        past, chunks = kept[wanted.line]
-        if wanted.chunk is None:
-            return Answer(encode(past))
-        if wanted.chunk >= len(chunks):
+        kept = rounds.rounds[wanted.line]
+        if wanted.chunk is not None and wanted.chunk >= kept.count:
             raise RemoteProtocolError("there is no such chunk")
-        return Answer(None, chunks[wanted.chunk])
+        rounds.expect_request()
+        incoming.timeout.deadline = math.inf  # only local work, which grows with the model
+        try:
+            if wanted.chunk is None:
+                return Answer(
+                    encode(await run_sized(self._thread, kept.size_bytes, kept.described))
+                )
+            if kept.is_spooled:
+                return Answer(None, await self._thread.run_own(kept.chunk, wanted.chunk))
+        except OSError as error:
+            raise Refusal("not-here", "this peer cannot read that round") from error
+        return Answer(None, kept.chunk(wanted.chunk))
+
+    async def is_offered(self, wanted: FetchState, history: History) -> bool:
+        """Tell whether the donor has the round after ours, before a large state is copied for it."""
+        with suppress(*CALL_FAILURES):
+            return await self._next_round(wanted, history) is not None
+        return False
 
     async def catch_up(
         self, wanted: FetchState, history: History, outer: OuterMethod
@@ -139,7 +158,7 @@ class Replay:
         """Advance a copy of our state to the donor's. None if that is not possible."""
         fragment, rounds = wanted.fragment, 0
         self._replayed.pop(fragment, None)
-        replayed: _Rounds = {}
+        replayed = self._new_rounds(fragment, None)
         try:
             while rounds < self._rounds_kept and (past := await self._next_round(wanted, history)):
                 hashes = (past.line, *history.hashes)[:HISTORY_MAX]
@@ -152,7 +171,7 @@ class Replay:
                     last=past.version >= self._steps, rates=past.rates,
                 )  # fmt: skip
                 await self._thread.run_own(step)
-                self._keep(replayed, fragment, history.hashes[0], past, chunks)
+                replayed.add(history.hashes[0], KeptRound(past, chunks))
                 history, rounds = after, rounds + 1
         except (*CALL_FAILURES, NonFiniteError) as error:
             log.info(
@@ -181,8 +200,9 @@ class Replay:
         return None
 
     async def _ask(self, peer: PeerID, request: RoundWanted) -> PastRound | None:
+        deadline_s = _HEADER_S + self._replica.fragments.size(request.fragment) / _HASHED_PER_S
         answer = await self._caller.call(
-            peer, REPLAY_SERVICE, encode(request), deadline_s=_HEADER_S
+            peer, REPLAY_SERVICE, encode(request), deadline_s=deadline_s
         )
         if answer.message is None:
             return None
@@ -200,31 +220,43 @@ class Replay:
         spans = [span for ends in shards for span in chunk_spans(slice(*ends), CHUNK_ELEMENTS)]
         own_codec = await self._thread.run_own(outer.codec_of, wanted.fragment)
         of_proposals = own_codec or codecs.CODECS[self._replica.spec.codec]
-        codec, chunks = codecs.codec_of_means(of_proposals, len(past.members)), []
-        for index, span in enumerate(spans):
-            request = encode(RoundWanted(wanted.fragment, lineage_hash, index))
-            answer = await self._caller.call(
-                wanted.peer, REPLAY_SERVICE, request, deadline_s=_CHUNK_S
-            )
-            chunks.append(tuple(answer.tensors))
-            with self._caller.guard.blaming(wanted.peer):
-                await self._thread.run_own(
-                    codecs.decode_untrusted,
-                    codecs.codec_at(codec, span.start),
-                    chunks[-1],
-                    span.stop - span.start,
-                )
+        codec = codecs.codec_of_means(of_proposals, len(past.members))
+        chunks = await self._chunks(wanted, lineage_hash, codec, spans)
         with self._caller.guard.blaming(wanted.peer):
-            if await self._thread.run_own(digest_of, chunks) != past.digest:
+            if await run_sized(self._thread, sum(past.shards), digest_of, chunks) != past.digest:
                 raise RemoteProtocolError("a past mean does not match its hash")
         return EncodedVector(codec, spans, chunks), tuple(chunks)
 
+    async def _chunks(
+        self, wanted: FetchState, lineage_hash: bytes, codec: codecs.Codec, spans: Sequence[slice]
+    ) -> list[Chunk]:
+        """Fetch and check the chunks of a mean, several at a time. Raises one of CALL_FAILURES."""
+        chunks: list[Chunk] = [()] * len(spans)
+        pending, failures = enumerate(spans), list[Exception]()
 
-def _leads_to(kept: _Rounds, lineage_hash: bytes, hashes: Sequence[bytes]) -> bool:
-    """Tell whether kept rounds lead from a state to one of `hashes`, and not into an abandoned fork."""
-    for _ in kept:
-        if lineage_hash not in kept:
-            break
-        if (lineage_hash := kept[lineage_hash][0].line) in hashes:
-            return True
-    return False
+        async def fetch() -> None:
+            try:
+                for index, span in pending:
+                    request = encode(RoundWanted(wanted.fragment, lineage_hash, index))
+                    answer = await self._caller.call(
+                        wanted.peer, REPLAY_SERVICE, request,
+                        deadline_s=_CHUNK_S, rate_min=CHUNK_BYTES_PER_S_MIN,
+                    )  # fmt: skip
+                    chunks[index] = tuple(answer.tensors)
+                    with self._caller.guard.blaming(wanted.peer):
+                        await self._thread.run_own(
+                            codecs.decode_untrusted,
+                            codecs.codec_at(codec, span.start),
+                            chunks[index],
+                            span.stop - span.start,
+                        )
+            except CALL_FAILURES as error:
+                failures.append(error)
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for _ in spans[:IN_FLIGHT]:
+                nursery.start_soon(fetch)
+        if failures:
+            raise failures[0]
+        return chunks

@@ -58,7 +58,9 @@ class StateSync:
         self._lock = trio.Lock()
         self._snapshots = self._new_snapshots()
         steps = context.run.training.steps
-        self.replay = Replay(resources, replica, steps) if can_replay(replica) else None
+        self.replay = (
+            Replay(resources, replica, steps, context.folder) if can_replay(replica) else None
+        )
         self.lineage = Lineage(
             context, resources, replica, core, feed=feed, suspended=lambda: defence().suspended
         )
@@ -135,6 +137,8 @@ class StateSync:
         )  # fmt: skip
 
     async def _answer_state(self, incoming: Incoming) -> Answer:
+        if self.replay:
+            self.replay.expect_request()
         return await self._snapshots.answer(incoming)
 
     def _part(self, name: str) -> Part | None:

@@ -13,11 +13,19 @@ from murmura.swarm.collective import replay
 from murmura.swarm.collective.replica.replica import Replica
 from tests.attacks.test_defaults import EARLIER, assert_one_model
 from tests.swarm.collective.test_replica import born
+from tests.swarm.resident import treat_as_large
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize(("codec", "fragments"), [("e3m0", 1), ("int8", 2)])
-def test_a_peer_joins_although_its_download_takes_longer_than_a_round(codec, fragments):
+@pytest.mark.parametrize(
+    ("codec", "fragments", "on_disk"), [("e3m0", 1, False), ("int8", 2, False), ("e3m0", 1, True)]
+)
+def test_a_peer_joins_although_its_download_takes_longer_than_a_round(
+    monkeypatch, codec, fragments, on_disk
+):
+    if on_disk:
+        treat_as_large(monkeypatch, block_elements=4096)
+        monkeypatch.setattr(replay, "_SPARE_BYTES", 0)
     table = replace(EARLIER.table, codec=codec, fragments=fragments, peers_to_start=3)
     run = replace(
         EARLIER,
@@ -63,17 +71,11 @@ def test_a_new_peer_does_not_replay_rounds_on_its_own_initial_parameters(method)
 
 
 @pytest.mark.parametrize(
-    ("method", "codec", "room", "expected"),
-    [
-        ("diloco", "e3m0", 3, True),
-        ("diloco", "e3m0", 1, False),
-        ("diloco", "float32", 100, False),
-        ("lion", "float32", 0, True),
-    ],
+    ("method", "codec", "expected"),
+    [("diloco", "e3m0", True), ("diloco", "float32", False), ("lion", "float32", True)],
 )
-def test_rounds_are_kept_only_if_they_are_small(monkeypatch, method, codec, room, expected):
+def test_rounds_are_kept_only_if_they_are_compressed(method, codec, expected):
     replica = Replica(born().learner, CollectiveSpec(method=method, codec=codec))
-    monkeypatch.setattr(replay, "_SPARE_BYTES", room * len(replica.outer.parameters))
     assert replay.can_replay(replica) == expected
 
 
