@@ -1,0 +1,1 @@
+"""Utilization, catching up and disk writes of daemons with emulated GPUs."""
