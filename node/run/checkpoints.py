@@ -331,7 +331,8 @@ class Checkpoints:
 
     @property
     def _size_bytes(self) -> int:
-        return sum(self._sizes.values()) + self.best.size_bytes
+        """What one checkpoint of everything writes. The best model passes through a spool file first."""
+        return sum(self._sizes.values()) + 2 * self.best.size_bytes
 
     @property
     def _spares_disk(self) -> bool:
