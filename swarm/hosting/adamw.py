@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import torch
 from torch import Tensor
@@ -32,11 +32,30 @@ class FlatAdamW:
     @torch.no_grad()
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
         vectors = (self._parameters, gradient, self.exp_avg, self.exp_avg_sq)
+        if not gradient.is_cpu:
+            self._apply_fused(vectors, rate, step)
+            return
         for span in spans(len(gradient)):
             decayed = self._decayed_elements - span.start
             adamw_step(
                 self._spec, *(v[span] for v in vectors), decayed=decayed, rate=rate, step=step
             )
+
+    def _apply_fused(self, vectors: Sequence[Tensor], rate: float, step: int) -> None:
+        """Use torch's single kernel. No other peer needs the same bits as a GPU's own model."""
+        from torch.optim.adamw import adamw
+
+        spec, split = self._spec, self._decayed_elements
+        for span, decay in ((slice(0, split), spec.weight_decay), (slice(split, None), 0.0)):
+            parameters, *others = ([vector[span]] for vector in vectors)
+            if len(parameters[0]):
+                count = torch.full((), step, dtype=torch.float32, device=parameters[0].device)
+                gradients, exp_avgs, exp_avg_sqs = others
+                adamw(
+                    parameters, gradients, exp_avgs, exp_avg_sqs, [], [count],
+                    fused=True, amsgrad=False, maximize=False,
+                    lr=rate, beta1=spec.beta1, beta2=spec.beta2, eps=spec.eps, weight_decay=decay,
+                )  # fmt: skip
 
 
 def adamw_step(

@@ -148,6 +148,13 @@ def device_of(module: nn.Module) -> torch.device:
     return next(module.parameters()).device
 
 
+def send(tensor: Tensor, device: torch.device) -> Tensor:
+    """Return a small tensor on a device, without waiting for the work that is queued there."""
+    if not tensor.is_cpu or device.type == "cpu":
+        return tensor.to(device)
+    return (tensor.pin_memory() if device.type == "cuda" else tensor).to(device, non_blocking=True)
+
+
 def precision(device: torch.device) -> AbstractContextManager[object]:
     """Return the context for a forward pass: bfloat16 matrix products on a GPU that has hardware for them."""
     if (

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from typing import Final
 
 import torch
 from torch import Tensor
 
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.flat import SPAN_ELEMENTS
+
+_GPU_SPAN_ELEMENTS: Final = 1 << 28
+"""A GPU sums in a tree, which stays accurate, and each call has a fixed cost."""
 
 
 def is_finite(values: Tensor) -> bool:
@@ -24,8 +28,8 @@ def largest(vector: Tensor) -> float:
     """Return the largest absolute value, or NaN. The infinity norm takes twelve times as long."""
     if not vector.numel():
         return 0.0
-    low, high = torch.aminmax(vector)
-    return max(-float(low), float(high))
+    low, high = torch.stack(torch.aminmax(vector)).tolist()
+    return float(max(-low, high))
 
 
 def largest_of(tensors: Iterable[Tensor]) -> float:
@@ -36,7 +40,8 @@ def largest_of(tensors: Iterable[Tensor]) -> float:
 
 def norm(vector: Tensor) -> float:
     """Return the Euclidean norm. A single float32 sum would be 7 % too low at 400M elements."""
-    spans = vector.reshape(-1).split(SPAN_ELEMENTS)  # type: ignore[no-untyped-call]
+    size = SPAN_ELEMENTS if vector.is_cpu else _GPU_SPAN_ELEMENTS
+    spans = vector.reshape(-1).split(size)  # type: ignore[no-untyped-call]
     return math.hypot(*torch.stack([torch.linalg.vector_norm(span) for span in spans]).tolist())
 
 

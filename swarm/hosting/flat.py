@@ -31,6 +31,8 @@ def spans(elements: int) -> Iterator[slice]:
 def zeros_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
     """Like torch's, but reports progress: touching gigabytes of new memory takes seconds."""
     zeros = spool.empty_like(vector, dtype)
+    if not zeros.is_cpu:
+        return zeros.zero_()
     for span in spans(len(zeros)):
         zeros[span].zero_()
     return zeros

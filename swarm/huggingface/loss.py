@@ -11,6 +11,7 @@ from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import IGNORED, PADDING
+from murmura.swarm.hosting.device import device_of, send
 from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
 from murmura.swarm.huggingface.recomputation import chunked_cross_entropy, logits_of, recomputing
 
@@ -25,14 +26,16 @@ def example_losses(module: nn.Module, x: Tensor, targets: Tensor) -> Tensor:
     Args:
       module: a `CausalLm`, whole or the last stage. In training mode its router loss is added.
       x: tokens (B, T), or the previous stage's activations (B, T, width).
-      targets: (B, T), as `swarm.data.corpus.samplers.ExampleSampler` describes.
+      targets: (B, T), as `swarm.data.corpus.samplers.ExampleSampler` describes. If they and the
+        tokens are on the host, this does not wait for the model's device.
     """
     network: Any = module.network
+    targets = targets.cpu()
     mean_targets = targets[:, 0].view(torch.float32).clamp(min=_MEAN_TARGETS_MIN)
     labels = F.pad(targets[:, 1:].long(), (0, 1), value=IGNORED)
     predicts = labels != IGNORED
     losses, output = _forward(module, x, predicts, labels[predicts])
-    rows = row_sums(losses, predicts) / mean_targets
+    rows = row_sums(losses, predicts) / send(mean_targets, losses.device)
     if module.training and (router_loss := getattr(output, "aux_loss", None)) is not None:
         rows = rows + router_loss_weight(network.config) * router_loss
     return rows
@@ -56,18 +59,26 @@ def check_loss_in_pipeline(config: Any) -> None:
 
 def row_sums(losses: Tensor, predicts: Tensor) -> Tensor:
     """Add up the losses (N,) of the positions in a mask (B, T), by row."""
-    return losses.new_zeros(predicts.shape).masked_scatter(predicts, losses).sum(dim=1)
+    return (
+        losses.new_zeros(predicts.shape).index_put(_places(predicts, losses.device), losses).sum(1)
+    )
+
+
+def _places(mask: Tensor, device: torch.device) -> tuple[Tensor, ...]:
+    """Return a mask's indices. Indexing by the mask itself would wait for a GPU to count them."""
+    return tuple(send(indices, device) for indices in mask.nonzero(as_tuple=True))
 
 
 def _forward(module: Any, x: Tensor, predicts: Tensor, labels: Tensor) -> tuple[Tensor, Any]:
     # Padding is on the right, where causal attention ignores it. Only the router loss needs a mask.
     if x.is_floating_point():
         return token_losses(module, predicts, labels, inputs_embeds=x)
+    x, device = x.cpu(), device_of(module)
     tokens, config = x.long().clamp(min=0), module.network.config
     if not can_pack(config, x.size(1)):
-        mask = (x != PADDING).long()
+        tokens, mask = send(tokens, device), send((x != PADDING).long(), device)
         return token_losses(module, predicts, labels, input_ids=tokens, attention_mask=mask)
-    pack = Pack(tokens, predicts)
+    pack = Pack(tokens, predicts, device)
     inputs = {"input_ids": pack.tokens, "position_ids": pack.positions, "pack": pack}
     with packed_attention(config):
         return token_losses(module, pack.predicts, labels, **inputs)
@@ -82,15 +93,17 @@ def token_losses(
       module: a `CausalLm`, whose memory limit is respected.
     """
     network, savings = module.network, module.savings(predicts.numel())
+    device = device_of(module)
+    places, labels = _places(predicts, device), send(labels, device)
     with recomputing(network, savings.recomputed_layers):
         if savings.chunked_loss and module.can_chunk and len(labels):
-            output, states = _predict(network, predicts, inputs, positions=1)
+            output, states = _predict(network, places, inputs, positions=1)
             if states is not None and _has_known_head(network, states, output.logits):
                 return chunked_cross_entropy(network, states, labels), output
             log.warning("the loss of a %s model cannot be chunked", network.config.model_type)
             module.can_chunk = False
-        output, states = _predict(network, predicts, inputs)
-    logits = output.logits[predicts] if states is None else output.logits.flatten(0, 1)
+        output, states = _predict(network, places, inputs)
+    logits = output.logits[places] if states is None else output.logits.flatten(0, 1)
     return F.cross_entropy(logits.float(), labels, reduction="none"), output
 
 
@@ -103,17 +116,17 @@ def _has_known_head(network: Any, states: Tensor, first_logits: Tensor) -> bool:
 
 
 def _predict(
-    network: Any, predicts: Tensor, inputs: dict[str, Any], positions: int | None = None
+    network: Any, places: tuple[Tensor, ...], inputs: dict[str, Any], positions: int | None = None
 ) -> tuple[Any, Tensor | None]:
-    """Run the model's own forward, with logits only for the first `positions` of the mask.
+    """Run the model's own forward, with logits only for the first `positions` of the places.
 
-    Also returns the head's input for all of the mask, or None if the model did not call its head.
+    Also returns the head's input at all of them, or None if the model did not call its head.
     """
     states: Tensor | None = None
 
     def select(_: nn.Module, args: tuple[Tensor, ...]) -> Tensor:
         nonlocal states
-        states = args[0][predicts]
+        states = args[0][places]
         # With other strides, torch takes a batched product, which widens all of a frozen head.
         return states[:positions][None]
 

@@ -1,7 +1,8 @@
 """Compute a microbatch as one row without padding, and its common prefix only once.
 
 All layers but attention treat tokens independently, so they can run on the packed row. Attention
-runs on each example separately. The result equals that of the padded batch.
+runs on each example separately on a CPU, and on the padded batch on a GPU, where a call costs more
+than the padding. The result equals that of the padded batch.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from typing import Any, Final
 
 import torch
 from torch import Tensor
+
+from murmura.swarm.hosting.device import send
 
 _ATTENTION: Final = "murmura_packed"
 PACKED_TYPES: Final = frozenset(
@@ -35,25 +38,54 @@ def can_pack(config: Any, length: int) -> bool:
     )
 
 
+class Padding:
+    """Converts between a packed row and a batch that is padded on the right, with arbitrary tokens.
+
+    Args:
+      kept: (B, T), the positions that the packed row has.
+    """
+
+    def __init__(self, kept: Tensor, prefix: int, device: torch.device) -> None:
+        kept = kept[:, : int(kept.any(dim=0).sum())]
+        sources = kept.flatten().cumsum(0).sub(1).view_as(kept)
+        sources[:, :prefix] = torch.arange(prefix)
+        self._shape, self._is_dense = kept.shape, bool(kept.all())
+        self._sources = send(sources.flatten(), device)
+        self._places = send(kept.flatten().nonzero().flatten(), device)
+
+    def pad(self, states: Tensor) -> Tensor:
+        """Map (1, heads, tokens, width) to (B, heads, T, width)."""
+        tokens = states[0].transpose(0, 1)
+        tokens = tokens if self._is_dense else tokens.index_select(0, self._sources)
+        return tokens.view(*self._shape, *tokens.shape[1:]).transpose(1, 2)
+
+    def pack(self, outputs: Tensor) -> Tensor:
+        """Map (B, T, heads, width) to (1, tokens, heads, width)."""
+        tokens = outputs.flatten(0, 1)
+        return (tokens if self._is_dense else tokens.index_select(0, self._places))[None]
+
+
 class Pack:
     """The layout of a packed row: the shared prefix, then the rest of each example.
 
     Args:
-      tokens: (B, T).
-      predicts: (B, T), the positions whose output is needed. Tokens after the last are omitted.
+      tokens: (B, T), on the host.
+      predicts: (B, T), on the host: the positions whose output is needed. Later tokens are omitted.
+      device: the model's.
     """
 
-    def __init__(self, tokens: Tensor, predicts: Tensor) -> None:
-        positions = torch.arange(tokens.size(1), device=tokens.device).expand_as(tokens)
+    def __init__(self, tokens: Tensor, predicts: Tensor, device: torch.device) -> None:
+        positions = torch.arange(tokens.size(1)).expand_as(tokens)
         lengths = (positions * predicts).amax(dim=1) + 1
         shared = (tokens == tokens[0]).all(dim=0) & ~predicts.any(dim=0)
         self._prefix = min(int(shared.cumprod(dim=0).sum()), int(lengths.min()) - 1)
         self._sizes: list[int] = [self._prefix, *(lengths - self._prefix).tolist()]
         kept = positions < lengths[:, None]
         kept[1:, : self._prefix] = False
-        self.tokens = tokens[kept][None]
-        self.positions = positions[kept][None]
+        self.tokens = send(tokens[kept][None], device)
+        self.positions = send(positions[kept][None], device)
         self.predicts = predicts[kept][None]
+        self.padding = None if device.type == "cpu" else Padding(kept, self._prefix, device)
 
     def examples(self, states: Tensor) -> list[Tensor]:
         """Split (1, heads, tokens, width) into whole examples, each with the prefix."""
@@ -95,6 +127,9 @@ def _attend(
 ) -> tuple[Tensor, None]:
     from transformers.integrations.sdpa_attention import sdpa_attention_forward
 
+    if (padding := pack.padding) is not None:
+        padded = map(padding.pad, (query, key, value))
+        return padding.pack(sdpa_attention_forward(module, *padded, None, **options)[0]), None
     examples = zip(*map(pack.examples, (query, key, value)), strict=True)
     outputs = [sdpa_attention_forward(module, *qkv, None, **options)[0] for qkv in examples]
     return pack.join(outputs), None

@@ -11,6 +11,7 @@ from torch import Tensor, nn
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.data.sequences import PADDING, TokenBatch
+from murmura.swarm.hosting.device import send
 from murmura.swarm.huggingface.loss import example_losses
 from murmura.swarm.models.contract import StageModule
 
@@ -23,7 +24,7 @@ class Batch:
     y: Tensor
 
     def to(self, device: torch.device) -> Self:
-        return replace(self, x=self.x.to(device), y=self.y.to(device))
+        return replace(self, x=send(self.x, device), y=send(self.y, device))
 
     def take(self, rows: list[int]) -> Self:
         return replace(self, x=self.x[rows], y=self.y[rows])
@@ -37,6 +38,15 @@ class Batch:
         count = 1 if size is None else -(-len(self.x) // size)
         for x, y in zip(self.x.chunk(count), self.y.chunk(count), strict=True):
             yield Batch(x, y)
+
+
+class HostBatch(Batch):
+    """Stays on the host. `example_losses` derives shapes from it, for which a GPU would have to stop."""
+
+    __slots__ = ()
+
+    def to(self, device: torch.device) -> Self:
+        return self
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +66,7 @@ class ExampleBatch(Batch):
         while start < len(order):
             length = int(lengths[start])
             rows = order[start : start + max(1, self.tokens_max // length)][:size]
-            yield Batch(self.x[rows, :length], self.y[rows, :length])
+            yield HostBatch(self.x[rows, :length], self.y[rows, :length])
             start += len(rows)
 
 

@@ -9,8 +9,9 @@ PrivateUse1 slot), so only child processes import it.
 from __future__ import annotations
 
 import weakref
+from collections import Counter
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
 
@@ -35,6 +36,9 @@ class State:
     peak: int = 0
     refused: int = 0
     products: int = 0
+    waits: int = 0
+    """Operations for which the host of a GPU waits until the queued work is done."""
+    calls: Counter[str] = field(default_factory=Counter)
 
     def reset(self) -> None:
         self.__init__(used=self.used, peak=self.used)
@@ -146,10 +150,19 @@ def _require_one_device(name, args, values):
             raise RuntimeError(f"{name}: expected all tensors on one device, found card:0 and cpu")
 
 
+def _waits(name, args):
+    """A result for the host, a shape that depends on values, or indices that must be copied first."""
+    if name in ("index", "_index_put_impl_"):
+        return any(i is not None and (i.dtype == torch.bool or i.is_cpu) for i in args[1])
+    return name in ("_local_scalar_dense", "equal", "nonzero", "masked_select", "_unique2")
+
+
 def _compute(op, *args, **kwargs):
     name = op.overloadpacket.__name__
     if not state.has_kernels:
         raise RuntimeError("no kernel image is available for execution on the device\nDetails.")
+    state.calls[name] += 1
+    state.waits += _waits(name, args)
     given = {}
 
     def down(value):
@@ -181,6 +194,7 @@ def _compute(op, *args, **kwargs):
 
 
 def _copy(source, target, non_blocking=False):
+    state.waits += source.device != target.device and not (non_blocking and _on_card(target))
     _as_host(target).copy_(_as_host(source))
     return target
 

@@ -1,0 +1,82 @@
+"""What a training step asks of a GPU: few waits, and few calls of attention and of the optimizer."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import torch
+import transformers
+
+from murmura.node.run.file import read_run_file
+from murmura.protocols.run import AdamWSpec
+from murmura.swarm.hosting.adamw import FlatAdamW
+from murmura.swarm.huggingface.causal_lm import CausalLm
+from murmura.swarm.huggingface.loss import example_losses
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
+from tests.devices.card import NAME
+from tests.node.test_huggingface import write_run
+from tests.swarm.huggingface.folders import make_folder
+
+LAYERS = 2
+SHARED_PROMPT = [([3, 4, 5, 6, 7, 8, 9], 5), ([3, 4, 5, 11, 12], 4), ([3, 4, 5, 6, 14, 2], 5)]
+FULL_ROWS = [([3, 4, 5, 6], 1), ([7, 8, 9, 10], 1)]
+
+
+@pytest.mark.parametrize("rank", [0, 4], ids=["full", "lora"])
+def test_a_step_waits_three_times_however_many_microbatches_it_has(card, tmp_path, rank):
+    make_folder(tmp_path / "model", hidden_size=64)
+    run = read_run_file(write_run(tmp_path, "collective", rank=rank))
+    run = replace(run, training=replace(run.training, batch=6))
+    task = open_task(run, kept_in=tmp_path)
+    learner = Learner(run, task, task.batches(0, salt=b""), seed=1, device=NAME)
+    learner.passes.microbatches._samples_max = 2
+    card.reset()
+    assert learner.train_batch().finite
+    assert card.calls["nll_loss_forward"] == 3
+    assert card.waits == 3  # the loss, the gradient's norm, and the largest parameter
+    assert 1 <= card.calls["_fused_adamw_"] <= 2
+
+
+@pytest.mark.parametrize("examples", [SHARED_PROMPT, FULL_ROWS], ids=["padded", "dense"])
+@pytest.mark.parametrize("kind", ["llama", "qwen3", "gemma3_text"])
+def test_packed_examples_take_one_attention_call_per_layer(card, monkeypatch, kind, examples):
+    config = transformers.CONFIG_MAPPING[kind](
+        vocab_size=20, hidden_size=16, intermediate_size=16, num_hidden_layers=LAYERS, head_dim=4,
+        num_attention_heads=4, num_key_value_heads=2, initializer_range=0.2,
+        tie_word_embeddings=False,
+    )  # fmt: skip
+    x = torch.tensor([(row + [-1] * 8)[:8] for row, _ in examples], dtype=torch.int32)
+    y = torch.where(torch.arange(8) >= torch.tensor([[n] for _, n in examples]), x, -1)
+    y[y < 0] = -100
+    y[:, 0].view(torch.float32).fill_(2.0)
+    calls, attend = [], torch.nn.functional.scaled_dot_product_attention
+
+    def counted(query, *arguments, **options):
+        calls.append(query.device.type)
+        return attend(query, *arguments, **options)
+
+    def results(device):
+        torch.manual_seed(0)
+        module = CausalLm(transformers.AutoModelForCausalLM.from_config(config)).to(device)
+        losses = example_losses(module, x, y)
+        losses.sum().backward()
+        return [losses.detach().cpu(), *(weight.grad.cpu() for weight in module.parameters())]
+
+    monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", counted)
+    torch.testing.assert_close(results(NAME), results("cpu"), rtol=1e-3, atol=1e-5)
+    assert (calls.count("card"), calls.count("cpu")) == (LAYERS, LAYERS * len(examples))
+
+
+@pytest.mark.parametrize("decayed", [0, 7, 20])
+def test_the_fused_optimizer_takes_the_steps_of_the_cpu(card, decayed):
+    def state(device):
+        drawn = torch.randn(4, 20, generator=torch.Generator().manual_seed(0)).to(device)
+        parameters, spec = drawn[0].clone(), AdamWSpec(weight_decay=0.5)
+        optimizer = FlatAdamW(spec, parameters, decayed_elements=decayed)
+        for step in range(3):
+            optimizer.apply(drawn[step + 1], rate=0.1, step=step + 5)
+        return [vector.cpu() for vector in (parameters, *optimizer.vectors().values())]
+
+    torch.testing.assert_close(state(NAME), state("cpu"))
