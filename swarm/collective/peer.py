@@ -22,6 +22,7 @@ from murmura.protocols.collective.plan import member_name
 from murmura.protocols.core import Blame, Left, LookForContacts, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.ports import NotServedError, PeerUnreachableError
 from murmura.protocols.validation import Validation
 from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.averaging.codecs import BlockCodec
@@ -145,7 +146,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         wanted, replica = self.workload.described(wanted), self.replica
         fragment, version, now_s = wanted.fragment, wanted.version, trio.current_time
         nobody = not self.averager.core.contacts.live(now_s())
-        alone = wanted.alone or (nobody and self.core.missed_in_row >= _MISSED_ALONE)
+        was_alone = self.last_group == (self._context.me,)
+        alone = wanted.alone or (nobody and (was_alone or self.core.missed_in_row >= _MISSED_ALONE))
         try:
             proposal, codec = await self._compute.run_own(
                 lambda: (replica.propose(fragment, alone=alone), replica.outer.codec_of(fragment))
@@ -272,6 +274,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             status = await self._ask(peer, request, shape, deadline_s=_STATUS_S)
         except CALL_FAILURES as error:
             log.info("status request failed: peer=%s reason=%s", peer, error)
+            if isinstance(error, PeerUnreachableError) and not isinstance(error, NotServedError):
+                self.averager.lost(peer)
             self._driver.feed(events.StatusFailed(trio.current_time(), peer))
             return
         stance = await self.sync.lineage.stance_of(peer, status)
