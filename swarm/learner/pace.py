@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import statistics
 from collections import deque
 from typing import Final
@@ -29,6 +30,7 @@ class Pace:
         self._sizes.append(self._batch if samples is None else samples)
         if loss is not None:
             self.samples_trained += self._sizes[-1]
+        if loss is not None and not math.isnan(loss):  # a script may report its loss only later
             self._losses.append(loss)
         self._times_s.append(now_s)
 
