@@ -62,9 +62,8 @@ def examine(effective: Effective) -> Iterator[Finding]:
     yield _try("transport", lambda: str(find_p2pd()))
     yield _try("torch", _torch)
     yield find_gpus()
-    if "cpu" not in device_names(config.device):
-        yield from (gpus := verify_gpus())
-        yield from device_choice(config.device, gpus)
+    yield from (gpus := [] if "cpu" in device_names(config.device) else verify_gpus())
+    yield from device_choice(config.device, gpus)
     yield _versions()
     status = running_node(paths)
     if status is not None:

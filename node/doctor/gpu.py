@@ -77,12 +77,13 @@ def device_choice(setting: str, checked: Sequence[Finding]) -> list[Finding]:
         ]
     if not names_several(setting):
         return []
+    if set(device_names(setting)) == {"cpu"}:
+        return [Finding("devices", True, ", ".join(device_names(setting)))]
     names = [f"cuda:{int(name.partition(':')[2] or 0)}" for name in device_names(setting)]
     if setting != ALL and (missing := [name for name in names if name not in working]):
         reason = f"missing or not working: {', '.join(missing)}"
-        return [
-            Finding("devices", False, reason, "`murmura run --device all` uses the GPUs that work")
-        ]
+        hint = "`murmura run --device all` uses the GPUs that work" if working else HINT
+        return [Finding("devices", False, reason, hint)]
     return [Finding("devices", True, ", ".join(working if setting == ALL else names) or "cpu")]
 
 

@@ -29,7 +29,7 @@ class ProgressLine:
             return
         self._peers, self._said_s = group_status.peers, now_s
         when = (
-            f"the next average is after {group_status.steps_to_average} more steps"
+            f"the next average is after {counted(group_status.steps_to_average, 'more step')}"
             if group_status.steps_to_average is not None
             else "averaging is asynchronous"
         )
@@ -46,6 +46,8 @@ class ProgressLine:
         elif group_status.own_steps:
             _say(
                 f"left; our last {group_status.own_steps} steps were not averaged into the peers' models"
+                if group_status.own_steps > 1
+                else "left; our last step was not averaged into the peers' models"
             )
         elif group_status.shared_with:
             _say(

@@ -304,7 +304,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         if core.starting:
             return "the current model from another member"
         if core.waits_for_peers:
-            return f"{core.waits_for_peers} more peers before starting"
+            return f"{counted(core.waits_for_peers, 'more peer')} before starting"
         return "the other members' updates" if core.waiting_for_mean else None
 
     def detail(self) -> dict[str, Any]:

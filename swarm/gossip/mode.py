@@ -15,6 +15,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.shown import counted
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
@@ -127,7 +128,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
         if self._peer.core.starting:
             return "a neighbour's model to start from"
         if missing := self._peer.core.waits_for_peers:
-            return f"{missing} more peers before starting"
+            return f"{counted(missing, 'more peer')} before starting"
         return None
 
     def progress(self) -> Progress:

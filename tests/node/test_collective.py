@@ -159,7 +159,7 @@ def test_the_start_waits_for_a_member_that_is_still_loading(tmp_path, monkeypatc
         await until(services[0], lambda _: len(modes) == 2 and modes[0]._peer and modes[0]._claims)
         await trio.sleep(2.0)
         waiting = modes[0].progress()
-        assert (waiting.step, waiting.waiting_for) == (0, "1 more peers before starting")
+        assert (waiting.step, waiting.waiting_for) == (0, "1 more peer before starting")
         may_load.set()
         for service in services:
             assert (await until(service, finished))["group"] == 2

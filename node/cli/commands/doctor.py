@@ -16,9 +16,17 @@ from murmura.protocols.shown import shown
 @click.option(
     "--listen", multiple=True, metavar="MULTIADDR", help="Listen address to check. Repeatable."
 )
+@click.option("--device", metavar="DEVICE", help="Devices to check, as for `murmura run`.")
 @json_option
 @node_options
-def command(*, join: str | None, listen: tuple[str, ...], as_json: bool, node: ChosenNode) -> int:
+def command(
+    *,
+    join: str | None,
+    listen: tuple[str, ...],
+    device: str | None,
+    as_json: bool,
+    node: ChosenNode,
+) -> int:
     """Diagnose problems that could keep a node from running on this machine.
 
     Checks directories, ports, disk space, memory for the run, versions, the clock, problems that the
@@ -28,7 +36,7 @@ def command(*, join: str | None, listen: tuple[str, ...], as_json: bool, node: C
     """
     from murmura.node.doctor.checks import examine
 
-    findings = list(examine(node.settings(join=join or None, listen=listen or None)))
+    findings = list(examine(node.settings(join=join or None, listen=listen or None, device=device)))
     healthy = all(finding.ok for finding in findings)
     if as_json:
         print_json(

@@ -67,6 +67,7 @@ def test_a_check_that_crashes_or_hangs_is_reported(
     ("setting", "ok", "detail"),
     [
         ("auto", True, "cuda:0; `murmura run --device all` would also use cuda:2"),
+        ("cpu,cpu", True, "cpu, cpu"),
         ("all", True, "cuda:0, cuda:2"),
         ("cuda,cuda:2", True, "cuda:0, cuda:2"),
         ("cuda:0,cuda:1,cuda:3", False, "missing or not working: cuda:1, cuda:3"),
