@@ -1,5 +1,7 @@
 """The updates of scripts are weighted by the samples in their steps."""
 
+import threading
+
 import msgpack
 import pytest
 import torch
@@ -15,6 +17,7 @@ from murmura.protocols.step_sizes import (
 )
 from tests.node.script.scripts import play
 from tests.node.script.test_attach import run_of
+from tests.patience import PATIENCE_S
 
 NUMBERS = st.one_of(st.integers(-5, 2**64 - 1), st.floats(), st.text(max_size=3), st.none())
 
@@ -40,11 +43,14 @@ def test_the_mean_leans_toward_the_larger_batch(tmp_path, sizes, expected):
         torch.nn.init.ones_(model.weight)
         return model
 
+    both_started = threading.Barrier(2)
+
     def script(slope, batch_size):
         def body(swarm):
             model = build()
             optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
             with murmura.attach(optimizer, swarm, model=model, batch_size=batch_size):
+                both_started.wait(PATIENCE_S)  # or the run's only round may begin without a step
                 (slope * model.weight.sum()).backward()
                 optimizer.step()
             return (1 - model.weight.detach()) / 0.01
