@@ -56,6 +56,7 @@ class StateSync:
         self._context, self._compute, self._codec = context, resources.compute, resources.codec
         self._replica, self._core, self._hooks, self._defence = replica, core, hooks, defence
         self._lock = trio.Lock()
+        self._began_with_state = bool(replica.version)
         self._snapshots = self._new_snapshots()
         steps = context.run.training.steps
         self.replay = (
@@ -93,7 +94,9 @@ class StateSync:
             self.lineage.compare(await self._codec.run_own(self.lineage.checksum, fragment))
 
     async def fetch(self, wanted: FetchState) -> StateFetched | StateFailed:
-        is_new = not (self._core.ready or self._replica.version)
+        has_state = self._began_with_state or self._replica.histories[wanted.fragment].version
+        # An amendment's weights may be ahead of the members' outer state, and are no measure of it.
+        is_new = not has_state and (self._context.run.continues or not self._core.ready)
         return await self._fetcher.fetch(wanted, self._defence(), is_new=is_new)
 
     async def adopt(self, fragment: int, counted: Tensor | None, averager: Averager) -> bool:

@@ -187,7 +187,7 @@ def test_a_state_beyond_the_end_of_a_shortened_run_is_its_result(run, kind):
     assert [status["step"] for status in run.train("two", "one")] == [STEPS + 6] * 2
 
 
-def test_a_rewind_among_skipped_phases_discards_the_state(run):
+def test_a_rewind_among_skipped_phases_discards_the_state(run, caplog):
     run.create("plain")
     run.train("two")
     run.train("one")
@@ -196,6 +196,7 @@ def test_a_rewind_among_skipped_phases_discards_the_state(run):
     chain = run.amend("two", length=STEPS + 6)
     run.train("two", "one")
     assert 0 < run.opened["two"][0] == chain.run.first_step < STEPS
+    assert "member suspended" not in caplog.text
 
 
 @pytest.mark.parametrize("seats", [2, 3])
@@ -235,3 +236,21 @@ def test_other_modes_keep_their_optimizer_state(run, mode):
     after = second_moments()
     assert any(not torch.equal(after[key], moment) for key, moment in before.items())
     assert all((after[key] >= 0.9 * moment).all() for key, moment in before.items())
+
+
+def test_a_stale_member_waits_for_a_further_one_that_is_still_loading(run, monkeypatch):
+    run.create("plain")
+    run.train("one", to=6)
+    run.train("two")
+    open_model, opened = CollectiveMode._open_model, []
+
+    async def further_is_slow(mode, *arguments):
+        replica = await open_model(mode, *arguments)
+        opened.append(mode)
+        while replica.step == STEPS and not any(other._peer for other in opened):  # noqa: ASYNC110
+            await trio.sleep(0.1)
+        await trio.sleep(3.0 * (replica.step == STEPS))
+        return replica
+
+    monkeypatch.setattr(CollectiveMode, "_open_model", further_is_slow)
+    assert [status["samples_trained"] for status in run.train("two", "one")] == [0, 0]
