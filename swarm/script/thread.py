@@ -64,6 +64,9 @@ class ScriptThread:
       close_model: called after the last one, before the script continues.
     """
 
+    spare_bytes = 0
+    """The script's own needs are unknown."""
+
     def __init__(
         self,
         *,
