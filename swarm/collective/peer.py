@@ -147,7 +147,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         wanted, replica = self.workload.described(wanted), self.replica
         fragment, version, now_s = wanted.fragment, wanted.version, trio.current_time
         nobody = not self.averager.core.contacts.live(now_s())
-        was_alone = self.last_group == (self._context.me,)
+        was_alone = self.last_group == (self._context.me,) and not self.workload.drops_absent
         alone = wanted.alone or (nobody and (was_alone or self.core.missed_in_row >= _MISSED_ALONE))
         try:
             proposal, codec = await self._compute.run_own(
@@ -274,7 +274,10 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             status = await self._status_of(peer)
         except CALL_FAILURES as error:
             log.info("status request failed: peer=%s reason=%s", peer, error)
-            if isinstance(error, PeerUnreachableError) and not isinstance(error, NotServedError):
+            is_gone = isinstance(error, PeerUnreachableError) and not isinstance(
+                error, NotServedError
+            )
+            if is_gone and not self.workload.drops_absent:
                 self.averager.lost(peer)
             self._driver.feed(events.StatusFailed(trio.current_time(), peer))
             return

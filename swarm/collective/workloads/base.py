@@ -32,6 +32,8 @@ class Workload(ABC):
     core: Collective
     awaits_votes = False
     """Whether the next step waits briefly for a mean that is being tested."""
+    drops_absent = False
+    """Whether its core stops waiting for members that have missed rounds."""
 
     def __init__(
         self, context: RunContext, replica: Replica, averager: Averager, options: Mapping[str, Any]

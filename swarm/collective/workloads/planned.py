@@ -38,7 +38,7 @@ class PlannedWorkload(Workload):
     """Trains the samples that each round's plan assigns, and measures the speeds for the next."""
 
     core: SampledCollective
-    awaits_votes = True
+    awaits_votes = drops_absent = True
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
