@@ -76,3 +76,4 @@ trainer.save_model()  # load it with PeftModel.from_pretrained
 if trainer.is_world_process_zero():
     tokenizer.save_pretrained(options.output)
     print(f"the adapter is in {options.output}")
+trainer.accelerator.end_training()  # ranks should close their process group before they exit

@@ -39,7 +39,9 @@ def test_doctor_checks_the_gpu_in_a_child_process(tmp_path, monkeypatch, factor)
     monkeypatch.chdir(REPOSITORY)
     code = (
         f"from tests.devices.card import state; state.product_factor = {factor}\n"
-        "from murmura.node.doctor.gpu_check import main; main()"
+        "from murmura.node.doctor.gpu_check import main; main()\n"
+        # The simulated device's autograd thread may abort the interpreter's cleanup.
+        "import os, sys; sys.stdout.flush(); os._exit(0)"
     )
     (finding,) = verify_gpus(driver(tmp_path, "card"), CUDA, command=(sys.executable, "-c", code))
     assert finding.ok == (factor == 1)

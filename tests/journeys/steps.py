@@ -56,7 +56,7 @@ def watch(machine, command):
     assert "Traceback" not in screen.text
 
 
-def finish(*nodes):
+def finish(*nodes, tolerance=0.0):
     """Wait until all nodes have finished with the same validation loss, and return it."""
     for node in nodes:
         node.reaches("finished")
@@ -64,7 +64,9 @@ def finish(*nodes):
     def agreed():
         statuses = [node.machine.training() for node in nodes]
         losses = {status.get("held_out_loss") for status in statuses}
-        return all(s.get("finished") for s in statuses) and len(losses) == 1 and losses.pop()
+        if not all(status.get("finished") for status in statuses) or None in losses:
+            return None
+        return max(losses) - min(losses) <= tolerance and losses.pop()
 
     return nodes[0].until(agreed, every_s=1.0)
 

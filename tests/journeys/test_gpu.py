@@ -5,6 +5,8 @@ import shutil
 import subprocess
 
 import pytest
+import torch
+from safetensors.torch import load_file
 
 from tests.journeys.machine import LOOPBACK
 from tests.journeys.pages import commands
@@ -47,7 +49,11 @@ def test_a_daemon_with_two_devices_trains_with_an_ordinary_one(machines):
     edit_run_file(machines[0], steps=40, peers_to_start=2)
     founder = machines[0].start("murmura run run.toml --share-text")
     joiner = machines[1].start(join.replace("all", "cpu,cpu"), founder.invite())
-    finish(founder, joiner)
+    finish(founder, joiner, tolerance=1e-5)  # two devices add up the validation loss differently
+    for machine in machines:
+        machine.run("murmura export model.safetensors")
+    first, second = (load_file(machine.home / "model.safetensors") for machine in machines)
+    torch.testing.assert_close(first, second, rtol=0, atol=0)
     assert machines[1].training()["steps_trained"] > 0
     assert "cpu,cpu" in machines[1].attempt(status).stdout
     stop(joiner, founder)
@@ -76,6 +82,7 @@ def test_two_ranks_and_one_process_end_with_one_adapter(machines, isolated, laun
     assert [first.wait(), second.wait()] == [0, 0]
     assert first.text.count("other peers can join") == 1
     assert "differs in" not in first.text + second.text
+    assert "no checkpoint" not in first.text + second.text
     assert len(adapters_of(machines)) == 1
 
 
