@@ -213,7 +213,8 @@ class Collective:
     def status(self) -> PeerStatus:
         """Our answer to `StatusWanted`."""
         if not self.ready:
-            return PeerStatus(0, ())
+            stored = max(fragment.version for fragment in self.fragments)
+            return PeerStatus(stored if self.progress.is_resuming else 0, ())
         return PeerStatus(self.step, tuple(fragment.status for fragment in self.fragments))
 
     @property
@@ -302,8 +303,8 @@ class Collective:
             case BitsDiffer(now_s, index, donors):
                 self.progress.differs(now_s, index, donors)
                 return ()
-            case StatusFailed(_, peer):
-                self.progress.failed(peer)
+            case StatusFailed(_, peer, is_loading):
+                self.progress.failed(peer, is_loading=is_loading)
                 return ()
             case StateFetched() | StateFailed():
                 self.progress.fetched(event)

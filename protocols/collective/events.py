@@ -129,6 +129,8 @@ class StatusFailed:
 
     now_s: float
     peer: PeerID
+    is_loading: bool = False
+    """It was reached, but does not serve the run yet."""
 
 
 @dataclass(frozen=True, slots=True)

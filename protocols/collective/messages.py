@@ -51,7 +51,7 @@ class PeerStatus:
     """A peer's step and outer state."""
 
     step: Natural
-    """The run's local step; 0 while the peer has no state."""
+    """The run's local step. Without fragments, that of a resuming peer's stored state, or 0."""
     fragments: Annotated[tuple[FragmentStatus, ...], Size(0, FRAGMENTS_MAX)]
     """Empty until the peer has a state that others could adopt."""
 

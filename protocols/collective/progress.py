@@ -52,6 +52,9 @@ AGAIN_S: Final = 0.1
 """The delay from adopting a state to checking that it is still the newest."""
 POLLS_MAX: Final = 200
 """After this many polls, a state is fetched even if its holders are in a round."""
+RESUME_POLL_S: Final = 0.5
+RESUME_POLLS_MAX: Final = 16
+"""A resuming peer polls this often for a member that is starting too, and may be further."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +131,10 @@ class PeerProgress:
         self.has_rounds = False
         """The last poll found such a round."""
         self._polls = 0
+        self._resume_polls = 0
+        """The polls left in which a resuming peer waits for starting members."""
+        self._has_loading = False
+        """A member in this poll has not loaded its model yet."""
         self._awaited: dict[int, int] = {}
         """By fragment: the version of the round that we let finish before fetching."""
         self._has_adopted = False
@@ -146,6 +153,7 @@ class PeerProgress:
     def start_joining(self, now_s: float, *, counts: bool) -> None:
         """Start as a joining peer. `counts` tells whether it has a state of its own."""
         self._counts = counts
+        self._resume_polls = RESUME_POLLS_MAX if counts else 0
         self._state = "alone"
         self.wake_at_s = now_s + CONTACTS_WAIT_S
 
@@ -180,8 +188,9 @@ class PeerProgress:
             if self.rivals:
                 self.rivals.answered(peer, stance)
 
-    def failed(self, peer: PeerID) -> None:
+    def failed(self, peer: PeerID, *, is_loading: bool = False) -> None:
         """Record that a member did not respond."""
+        self._has_loading |= is_loading and peer in self._asked
         self._asked.discard(peer)
 
     def averaged(self, fragment: int, lineage_hash: bytes, group: Collection[PeerID]) -> None:
@@ -248,6 +257,11 @@ class PeerProgress:
         return self._state == "idle"
 
     @property
+    def is_resuming(self) -> bool:
+        """Whether this peer has a stored state, and has not yet decided to continue from it."""
+        return self._resume_polls > 0
+
+    @property
     def apart(self) -> Mapping[PeerID, int]:
         """See `Rivals.apart`."""
         return self.rivals.apart if self.rivals else {}
@@ -278,8 +292,19 @@ class PeerProgress:
         if self._state in ("waiting", "idle") and now_s >= self.wake_at_s:
             return self._question(now_s, contacts)
         if self._state == "asking" and (not self._asked or now_s >= self.wake_at_s):
-            self._conclude(now_s, mine)
+            if self._awaits_starting_member(max((own.version for own in mine), default=0)):
+                self._resume_polls -= 1
+                self._state, self.wake_at_s = "waiting", now_s + RESUME_POLL_S
+            else:
+                self._conclude(now_s, mine)
         return self._fetch(now_s) if self._state == "fetching" else []
+
+    def _awaits_starting_member(self, version: int) -> bool:
+        """Of members that return together, the furthest starts first, and the others follow it."""
+        answers = self._answers.values()
+        if not (self.is_resuming and version) or any(status.fragments for status in answers):
+            return False
+        return self._has_loading or any(status.step > version for status in answers)
 
     def _question(self, now_s: float, contacts: Sequence[PeerID]) -> list[CollectiveEffect]:
         claimants = sorted(self.rivals.claimants) if self.rivals else []
@@ -291,6 +316,7 @@ class PeerProgress:
         self._state = "asking"
         self.since_s = min(self.since_s, now_s)
         self._answers.clear()
+        self._has_loading = False
         self._overtaken.clear()
         self.alongside.clear()
         known = [peer for peer in contacts if self._is_known(peer)]
@@ -419,7 +445,7 @@ class PeerProgress:
         self._state = "idle"
         self.since_s = math.inf
         self._counts = True
-        self._polls = 0
+        self._polls = self._resume_polls = 0
         self._awaited.clear()
         self._behind.clear()
         self.wake_at_s = now_s + CHECK_S

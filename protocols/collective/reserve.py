@@ -117,7 +117,7 @@ class SampledCollective(AdaptiveCollective):
             self._invite(now_s)
 
     def _polled(self, now_s: float, peer: PeerID, status: PeerStatus) -> None:
-        self._census.answered(peer, is_active=status.step > 0)
+        self._census.answered(peer, is_active=bool(status.step and status.fragments))
         if any(fragment.version >= self.budget.steps for fragment in status.fragments):
             self._invite(now_s)
         if not (self.ready or self._kept):  # only shown: adopting a state replaces it

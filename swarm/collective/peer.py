@@ -48,7 +48,6 @@ log = logging.getLogger(__name__)
 
 COLLECTIVE_SERVICE: Final = "collective"
 _STATUS_S: Final = 8.0
-_LOADING_S: Final = 0.5
 _MISSED_ALONE: Final = 2
 """Rounds missed in a row after which members that cannot be reached are not waited for."""
 _COUNTED: Final = (COLLECTIVE_SERVICE, AVERAGING_SERVICE, VOTES_SERVICE, LINEAGE_SERVICE)
@@ -270,31 +269,19 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     # --- recovery from a missed round, or from divergence ---
 
     async def _ask_status(self, peer: PeerID) -> None:
+        request, shape = messages.StatusWanted(), messages.PeerStatus
         try:
-            status = await self._status_of(peer)
+            status = await self._ask(peer, request, shape, deadline_s=_STATUS_S)
         except CALL_FAILURES as error:
             log.info("status request failed: peer=%s reason=%s", peer, error)
-            is_gone = isinstance(error, PeerUnreachableError) and not isinstance(
-                error, NotServedError
-            )
+            is_loading = isinstance(error, NotServedError)
+            is_gone = isinstance(error, PeerUnreachableError) and not is_loading
             if is_gone and not self.workload.drops_absent:
                 self.averager.lost(peer)
-            self._driver.feed(events.StatusFailed(trio.current_time(), peer))
+            self._driver.feed(events.StatusFailed(trio.current_time(), peer, is_loading))
             return
         stance = await self.sync.lineage.stance_of(peer, status)
         self._driver.feed(events.StatusAnswered(trio.current_time(), peer, status, stance))
-
-    async def _status_of(self, peer: PeerID) -> messages.PeerStatus:
-        """A resuming peer waits briefly for a member that is loading, which may be further."""
-        request, shape = messages.StatusWanted(), messages.PeerStatus
-        until_s = trio.current_time() + _STATUS_S
-        while True:
-            try:
-                return await self._ask(peer, request, shape, deadline_s=_STATUS_S)
-            except NotServedError:
-                if self.core.ready or not self.replica.version or trio.current_time() >= until_s:
-                    raise
-            await trio.sleep(_LOADING_S)
 
     async def _fetch(self, wanted: events.FetchState) -> None:
         self._driver.feed(await self.sync.fetch(wanted))

@@ -8,7 +8,13 @@ import pytest
 
 from murmura.protocols.collective.events import AskStatus, FetchState
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
-from murmura.protocols.collective.progress import ASKED_MAX, CHECK_S, KNOWN_MIN, PeerProgress
+from murmura.protocols.collective.progress import (
+    ASKED_MAX,
+    CHECK_S,
+    KNOWN_MIN,
+    RESUME_POLLS_MAX,
+    PeerProgress,
+)
 from murmura.protocols.ids import PeerID
 
 OWN = PeerID(b"own")
@@ -76,3 +82,26 @@ def test_a_peer_whose_own_round_produces_the_members_state_is_no_longer_behind()
     progress.averaged(0, NEW, (OWN, *GROUP))
     assert not progress.is_after(0)
     assert not progress.is_far_ahead(0, NEW)
+
+
+def polls_until_settled(respond):
+    """Resume from version 10 beside one member, and count the polls."""
+    progress, now_s, polls = PeerProgress(OWN, rng=random.Random(1)), 0.0, 0
+    progress.start_joining(now_s, counts=True)
+    while progress.is_resuming:
+        assert progress.go_on(now_s, GROUP[:1], [AFTER]) == [AskStatus(GROUP[0])]
+        respond(progress, GROUP[0])
+        assert progress.go_on(now_s, GROUP[:1], [AFTER]) == []
+        now_s, polls = progress.wake_at_s, polls + 1
+    return polls
+
+
+@pytest.mark.parametrize(("step", "polls"), [(0, 1), (9, 1), (10, 1), (11, RESUME_POLLS_MAX)])
+def test_a_resuming_peer_waits_only_for_a_resuming_member_that_is_further(step, polls):
+    status = PeerStatus(step, ())
+    assert polls_until_settled(lambda progress, peer: progress.answered(peer, status)) == polls
+
+
+@pytest.mark.parametrize(("is_loading", "polls"), [(False, 1), (True, RESUME_POLLS_MAX)])
+def test_a_resuming_peer_waits_a_limited_time_for_a_loading_member(is_loading, polls):
+    assert polls_until_settled(lambda it, peer: it.failed(peer, is_loading=is_loading)) == polls
