@@ -130,7 +130,9 @@ def adapted(seed: int, base: torch.dtype = torch.float32) -> Loop:
     peft = pytest.importorskip("peft", reason="the extra `transformers` is missing")
     whole = Net(0).to(base)
     torch.manual_seed(seed)
-    model = peft.get_peft_model(whole, peft.LoraConfig(r=2, target_modules=["inner"]))
+    # With peft's default scale, SGD diverges on this model in some orders of steps and rounds.
+    config = peft.LoraConfig(r=2, lora_alpha=1, target_modules=["inner"])
+    model = peft.get_peft_model(whole, config)
     return Loop(model, sgd(model))
 
 
