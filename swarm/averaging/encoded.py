@@ -32,14 +32,19 @@ class EncodedVector:
         """The chunk that was decoded last. Consecutive ranges usually share one."""
 
     def __getitem__(self, span: slice) -> Tensor:
-        at, stop, _ = span.indices(self._ends[-1])
-        pieces = []
+        start, stop, _ = span.indices(self._ends[-1])
+        at, values = start, torch.empty(0)
         while at < stop:
             index = bisect.bisect_right(self._ends, at)
             first = self._ends[index - 1] if index else 0
-            pieces.append(self._decoded(index, first)[at - first : stop - first])
+            piece = self._decoded(index, first)[at - first : stop - first]
+            if len(piece) == stop - start:
+                return piece
+            if at == start:
+                values = piece.new_empty(stop - start)
+            values[at - start : at - start + len(piece)] = piece
             at = self._ends[index]
-        return pieces[0] if len(pieces) == 1 else torch.cat(pieces or [torch.empty(0)])
+        return values
 
     def _decoded(self, index: int, first: int) -> Tensor:
         latest, values = self._latest

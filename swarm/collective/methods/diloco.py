@@ -73,7 +73,7 @@ class Outer(OuterMethod):
         spans, read = self.fragments.spans(fragment), self.fragments.read
         if len(spans) == 1:
             return False  # a single block is computed only once anyway
-        bound = _bound(spool.blocks(mean)) if isinstance(mean, Tensor) else mean.bound()
+        bound = _bound(mean[span] for span in spans) if isinstance(mean, Tensor) else mean.bound()
         if not (bound <= _SAFE_VALUE and max(abs(rate), abs(decay)) <= _SAFE_FACTOR):
             return False
         vectors = self.parameters, self.momentum
@@ -85,5 +85,6 @@ def _bound(blocks: Iterable[Tensor]) -> float:
     total = 0.0
     for block in blocks:
         total += largest(block)
+        spool.release(block)
         advance()
     return total
