@@ -20,6 +20,7 @@ import click
 
 from benchmarks.answers.daemons import Tuned, tune
 from benchmarks.answers.faqs import FAQS, Fact, facts_of, write_table
+from benchmarks.bounds import outside
 from benchmarks.workers import processor
 from murmura.node.create.fine_tuning import FACT_PASSES
 from murmura.swarm.hosting.threads import load_torch
@@ -129,18 +130,7 @@ def summary(runs: Mapping[str, Mapping[str, Any]]) -> dict[str, float]:
 
 
 def broken_bounds(result: Mapping[str, float]) -> list[str]:
-    return [
-        *(
-            f"{k} is {result[k]}, below {bound}"
-            for k, bound in AT_LEAST.items()
-            if result[k] < bound
-        ),
-        *(
-            f"{k} is {result[k]}, above {bound}"
-            for k, bound in AT_MOST.items()
-            if result[k] > bound
-        ),
-    ]
+    return outside(result, AT_LEAST, AT_MOST)
 
 
 if __name__ == "__main__":

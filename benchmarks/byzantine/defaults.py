@@ -43,6 +43,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--defaults", action="store_true", help="attack a transformer run from `murmura new`")
     add("--all", action="store_true", help="every attack, instead of the three worst")
     add("--only", action="append", choices=ATTACKS, help="this attack; may be repeated")
+    add("--cost", action="store_true", help="only the defences' cost, without attackers")
     add("--data", type=Path, default=SHAKESPEARE, help="a text of at least 1 MB")
     add("--tokens", type=int, default=600_000)
 
@@ -55,12 +56,13 @@ def main(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     with ProcessPoolExecutor(cores, multiprocessing.get_context("spawn")) as pool:
         figures = Figures(pool, options.data, options.tokens)
         clean = in_threads(figures.clean, map(sum, _GROUPS))
-        cases = [(attack, *group) for group in _GROUPS for attack in attacks]
+        cases = [(attack, *group) for group in _GROUPS for attack in attacks if not options.cost]
         attacked = in_threads(lambda case: figures.attacked(*case), cases)
-        own_texts = figures.own_texts()
+        own_texts = {} if options.cost else figures.own_texts()
     rows = [*clean, *attacked, own_texts]
-    report = {key: max(row[key] for row in rows if key in row) for key in BOUNDS}
-    broken = [key for key, bound in BOUNDS.items() if not report[key] <= bound]
+    measured = [key for key in BOUNDS if any(key in row for row in rows)]
+    report = {key: max(row[key] for row in rows if key in row) for key in measured}
+    broken = [key for key in measured if not report[key] <= BOUNDS[key]]
     report |= {"attacks": attacked, "without_attackers": clean, "own_texts": own_texts}
     report |= {"bounds_broken": broken, "seconds": round(time.monotonic() - started_s)}
     print(json.dumps(report | processor(), indent=None if options.json else 2))

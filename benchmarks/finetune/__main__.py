@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.bounds import outside
 from benchmarks.finetune.data import Example, copy_rows
 from benchmarks.workers import processor
 from murmura.swarm.hosting.threads import load_torch
@@ -26,7 +27,7 @@ DATA: Final = Path(__file__).resolve().parents[2] / "../shared/data/gsm8k"
 TRAIN_ROWS: Final = 128
 TEST_ROWS: Final = 48
 RANK: Final = 16
-AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.1}
+AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.35}
 
 
 @click.command(help=__doc__)
@@ -111,11 +112,7 @@ def compare(folder: Path, model: str, train: list[Example], test: list[Example])
 
 
 def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    return [
-        f"{key} is {result[key]}, not at least {bound}"
-        for key, bound in AT_LEAST.items()
-        if not result[key] >= bound  # true of NaN as well
-    ]
+    return outside(result, AT_LEAST, {})
 
 
 def _metrics(loss: float, seconds: float, examples: int) -> dict[str, float]:

@@ -14,10 +14,10 @@ _POLL_S: Final = 1.0
 
 
 def start_daemon(state_dir: Path, run_file: Path, core: int) -> LocalNode:
-    """Start a daemon that shares one core with its child processes."""
+    """Start a daemon that trains in float32, and shares one core with its child processes."""
     flags = ("--run", str(run_file), "--device", "cpu", "--threads", "1", "--nice", "0")
     pinned = ("taskset", "--cpu-list", str(core), *MURMURA)
-    return LocalNode(state_dir, *flags, "--notices", "off", command=pinned)
+    return LocalNode(state_dir, *flags, "--no-cpu-bfloat16", "--notices", "off", command=pinned)
 
 
 def finish(daemon: LocalNode, export: Path) -> float:

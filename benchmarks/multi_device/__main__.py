@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.bounds import outside
 from benchmarks.finetune.__main__ import DATA
 from benchmarks.finetune.data import copy_rows
 from benchmarks.multi_device import daemons, scripts
@@ -92,9 +93,7 @@ def measure(root: Path, model: Path) -> dict[str, Any]:
 
 
 def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    over = [f"{k} is {result[k]}, above {v}" for k, v in AT_MOST.items() if not result[k] <= v]
-    under = [f"{k} is {result[k]}, below {v}" for k, v in AT_LEAST.items() if not result[k] >= v]
-    return over + under
+    return outside(result, AT_LEAST, AT_MOST)
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ from benchmarks.scaling.runs import PYTHON_SOURCE, SHAKESPEARE
 from benchmarks.scaling.trials import Trials
 
 BOUNDS: Final = {
-    "speedup_2_daemons": 1.4,
+    "speedup_2_daemons": 1.5,
     "speedup_4": 2.5,
     "speedup_8": 3.5,
     "speedup_4_with_costs": 2.0,

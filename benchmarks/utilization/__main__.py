@@ -19,6 +19,7 @@ import click
 from tokenizers import Tokenizer, models, pre_tokenizers
 from transformers import LlamaConfig, PreTrainedTokenizerFast
 
+from benchmarks.bounds import outside
 from benchmarks.utilization.daemons import Case, measure
 from benchmarks.workers import processor
 from murmura.node.control.local import MURMURA
@@ -97,11 +98,10 @@ def planned_samples_per_second(case: Case) -> float:
 
 
 def broken_bounds(result: Mapping[str, float]) -> list[str]:
-    over = [f"{k} is {result[k]}, above {v}" for k, v in AT_MOST.items() if not result[k] <= v]
-    under = [f"{k} is {result[k]}, below {v}" for k, v in AT_LEAST.items() if not result[k] >= v]
+    broken = outside(result, AT_LEAST, AT_MOST)
     if result["disk_gb_per_hour"] <= 0:
-        under.append("no writes were counted: the temporary directory is not on a disk")
-    return over + under
+        broken.append("no writes were counted: the temporary directory is not on a disk")
+    return broken
 
 
 if __name__ == "__main__":

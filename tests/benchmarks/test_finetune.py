@@ -93,7 +93,7 @@ def test_missing_or_unusable_data_is_explained(tmp_path, text):
 
 
 @pytest.mark.parametrize(
-    ("gain", "speed", "broken"), [(0.97, 1.1, 0), (0.96, 1.3, 1), (math.nan, 1.0, 2)]
+    ("gain", "speed", "broken"), [(0.97, 1.35, 0), (0.96, 1.4, 1), (math.nan, 1.0, 2)]
 )
 def test_both_bounds_are_checked(gain, speed, broken):
     assert len(broken_bounds({"gain_ratio_to_trl": gain, "speed_ratio_to_trl": speed})) == broken
