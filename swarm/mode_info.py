@@ -59,6 +59,8 @@ class Forecast:
     """Memory needed to train at all, regardless of which part the node hosts."""
     worker_bytes: int = 0
     """The weights and gradient on each further device; 0 if the part uses only one."""
+    gpu_activation_bytes_max: int = 0
+    """If it is more than `activation_bytes_max`, because a GPU takes larger microbatches."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

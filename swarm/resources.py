@@ -16,6 +16,7 @@ from murmura.protocols.replies import Hello
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.pauses import CallPauses
 from murmura.swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 
 _COMPUTE_QUEUE: Final = 64
 _CODEC_QUEUE: Final = 1024
@@ -61,6 +62,7 @@ async def open_resources(
     batch_max: int = 1,
     device: str = "cpu",
     spare_bytes: int = 0,
+    speedups: Speedups = NO_SPEEDUPS,
 ) -> AsyncIterator[Resources]:
     """Start the threads and the caller, and stop them on exit.
 
@@ -80,6 +82,7 @@ async def open_resources(
                 batch_max=batch_max,
                 device=device,
                 spare_bytes=spare_bytes,
+                speedups=speedups,
             )
         )
         codec = await stack.enter_async_context(

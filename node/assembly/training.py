@@ -227,6 +227,7 @@ class TrainingService:
                 batch_max=mode.batch_max,
                 device=node.config.device,
                 spare_bytes=room_for_activations(node.run, node.config),
+                speedups=node.config.speedups,
             ) as resources,
             trio.open_nursery() as nursery,
         ):

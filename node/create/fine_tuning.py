@@ -31,6 +31,10 @@ BATCH: Final = 8
 STEPS_MIN: Final = 60
 _SHORT_RUN_SAMPLES: Final = 2000
 """Shorter runs learn more with half the batch size. A pipeline needs all its microbatches."""
+_STEP_TOKENS: Final = 32_768
+_LONG_RUN_STEPS: Final = 1600
+"""From this length on, `_rate` no longer falls. A larger batch never leaves a run with fewer."""
+_BATCH_MAX: Final = 128
 _LORA_RATE: Final = 2e-3
 _FULL_RATE: Final = 1e-4
 """For 100 steps with 6 layers of width 768; docs/scaling.md has the sweeps."""
@@ -93,7 +97,10 @@ def new_tuned_run(
     # Facts are short rows: a step on one or two of them takes almost as long as a step on four.
     shares_facts = teach == "facts" and chosen.members > 1 and not own
     is_halved = samples < _SHORT_RUN_SAMPLES and not (stages or shares_facts)
-    batch = chosen.batch or min(sequences, BATCH // 2 if is_halved else BATCH)
+    usual = BATCH // 2 if is_halved else BATCH
+    if has_weights and teach == "skill" and not (stages or own):
+        usual = max(usual, _long_run_batch(samples, tokens / sequences))
+    batch = chosen.batch or min(sequences, usual)
     steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
@@ -135,6 +142,11 @@ weight_decay = {0.01 if has_weights else 0.1}
 {schedule_keys(min(100, steps // 10))}
 {_EIGHT_BITS if optimizer_bits == 8 else ""}
 {table}"""
+
+
+def _long_run_batch(samples: float, sequence_tokens: float) -> int:
+    """Return the sequences per step that fill several GPUs, as far as the run has steps to spare."""
+    return int(min(_STEP_TOKENS / sequence_tokens, samples / _LONG_RUN_STEPS, _BATCH_MAX))
 
 
 def _rate(model: HuggingFaceSpec, steps: int, batch: int, teach: Goal) -> float:

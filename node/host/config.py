@@ -37,6 +37,7 @@ from murmura.protocols.names import MachineName, name_problem
 from murmura.protocols.pausing import hours_from_text
 from murmura.protocols.schema import Range, SchemaError, Size, decode
 from murmura.swarm.hosting.device_names import device_names, setting_problem
+from murmura.swarm.hosting.speedups import Speedups
 
 ENV_PREFIX: Final = "MURMURA_"
 ENV_CONFIG_FILE: Final = "MURMURA_CONFIG"
@@ -110,6 +111,10 @@ class NodeConfig:
     """Compute threads; unset takes all cores of the machine, or of the container, but one, and at least one."""
     nice: Annotated[int, Range(0, 19)] = 5
     """Volunteers' own programs come first; 0 asks for an equal share."""
+    cpu_bfloat16: bool = True
+    """Train wide models with bfloat16 matrix products on a CPU that has instructions for them."""
+    compile: bool = True
+    """Use torch.compile after 15 minutes of training. A CPU needs a C++ compiler for it."""
     memory_max_mb: Annotated[int, Range(256, 1 << 24)] | None = None
     """Above this, with its children, the node refuses new work. Unset: the container's limit."""
     upload_mbit_s: Annotated[float, Range(0.1, 1e6)] | None = None
@@ -195,6 +200,10 @@ class NodeConfig:
     def compute_threads(self) -> int:
         """`threads`, or all cores that this machine or container gives us but one."""
         return self.threads or max(1, cores_available() - 1)
+
+    @property
+    def speedups(self) -> Speedups:
+        return Speedups(fused=True, cpu_bfloat16=self.cpu_bfloat16, compile=self.compile)
 
     @property
     def threads_per_device(self) -> int:

@@ -24,6 +24,7 @@ from murmura.swarm.collective.round_cost import round_seconds
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting import device as devices
 from murmura.swarm.hosting.errors import DeviceError, NonFiniteError
+from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.huggingface.causal_lm import bare
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.extra import quietly
@@ -71,7 +72,15 @@ def _measure(
     task = random_task(run, [model.context] * 4 * run.training.batch)
     batches = task.batches(0, salt=b"")
     spare_bytes = max(0, machine.host_bytes - program_bytes(run) - part.memory_bytes) // 2
-    learner = open_learner(run, task, batches, device, seed=run.seed, spare_bytes=spare_bytes)
+    learner = open_learner(
+        run,
+        task,
+        batches,
+        device,
+        seed=run.seed,
+        spare_bytes=spare_bytes,
+        speedups=Speedups(fused=True),
+    )
     ours = rate(learner.train_batch, seconds / 2)
 
     say("timing a round")

@@ -88,7 +88,8 @@ def peak(spec: RunSpec, part: Forecast, machine: Machine) -> Machine:
         if state.gpu_bytes
         else (machine.host_bytes - state.host_bytes) // state.devices
     )
-    activations = max(part.activation_bytes_min, min(part.activation_bytes_max, left // 2))
+    most = max(part.activation_bytes_max, part.gpu_activation_bytes_max if state.gpu_bytes else 0)
+    activations = max(part.activation_bytes_min, min(most, left // 2))
     return _need(spec, part, machine, activations)
 
 

@@ -30,6 +30,7 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.swarm.hosting.batching import BatchQueue, Task
 from murmura.swarm.hosting.errors import BusyError, ClosedError, StepInterruptedError
 from murmura.swarm.hosting.progress import Activity
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.hosting.threads import load_torch
 
 log = logging.getLogger(__name__)
@@ -89,9 +90,11 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
         batch_max: int = 1,
         device: str = "cpu",
         spare_bytes: int = 0,
+        speedups: Speedups = NO_SPEEDUPS,
     ) -> None:
         self.device = device
         self.spare_bytes = spare_bytes
+        self.speedups = speedups
         self.stats = ComputeStats()
         self.at_close: list[Callable[[], None]] = []
         """Called on the thread after its last task."""

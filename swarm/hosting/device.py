@@ -23,6 +23,8 @@ _BFLOAT16_CAPABILITY: Final = 8
 """Older GPUs only emulate bfloat16, which is slower than float32."""
 _ERROR_MAX: Final = 0.05
 """Relative to the CPU's result. Rounding to bfloat16 causes about a tenth of this."""
+_LAUNCH_S: Final = 0.002
+"""Per layer: about 200 kernels in both directions, at an assumed 10 microseconds each."""
 
 
 def _backend() -> Any:
@@ -163,3 +165,15 @@ def precision(device: torch.device) -> AbstractContextManager[object]:
     ):
         return torch.autocast(device.type, torch.bfloat16)
     return nullcontext()
+
+
+def cpu_has_bfloat16() -> bool:
+    """Tell whether the CPU has bfloat16 instructions. Emulating them is slower than float32."""
+    # Releases of torch without this function train in float32.
+    found: dict[str, Any] = getattr(torch.cpu, "get_capabilities", dict)()
+    return bool(found.get("avx512_bf16") or found.get("amx_bf16"))
+
+
+def launch_seconds(device: torch.device, layers: int) -> float:
+    """Estimate the part of a forward and backward pass that is the same for any batch size."""
+    return 0.0 if device.type == "cpu" else layers * _LAUNCH_S

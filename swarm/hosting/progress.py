@@ -56,6 +56,8 @@ class Activity:
         self.interrupt_after_s = math.inf
         """A task that has run this long ends at its next layer."""
         self.at_each_layer: Callable[[], object] | None = None
+        self.allowed_s = 0.0
+        """Time without progress that does not count as a stall."""
         self._clock = clock
         self._began_s: float | None = None
         self._advanced_s = 0.0
@@ -94,7 +96,7 @@ class Activity:
         if (modules := len(sys.modules)) > self._modules:
             self._modules = modules
             self.advance()
-        return max(0.0, self._clock() - self._advanced_s)
+        return max(0.0, self._clock() - self._advanced_s - self.allowed_s)
 
     def advance(self) -> None:
         self._advanced_s = self._clock()
@@ -153,6 +155,18 @@ def checking(check: Callable[[], object]) -> Iterator[None]:
         activity.at_each_layer = None
 
 
+@contextmanager
+def allowing(seconds: float) -> Iterator[None]:
+    """Allow the current task this much longer between signs of progress."""
+    activity = _current.activity or Activity()
+    activity.allowed_s = seconds
+    try:
+        yield
+    finally:
+        activity.advance()
+        activity.allowed_s = 0.0
+
+
 @dataclass(frozen=True, slots=True)
 class _LayerHook:
     """A forward hook. It refers to no thread and no module, so the model can be copied."""
@@ -161,8 +175,9 @@ class _LayerHook:
     layers: int
 
     def __call__(self, module: nn.Module, inputs: object, output: object) -> None:
-        activity = _current.activity
-        if activity is None:
+        import torch
+
+        if torch.compiler.is_compiling() or (activity := _current.activity) is None:
             return
         activity.reached("forward", self.layer, self.layers)
         if activity.task_seconds < _SHORT_S:

@@ -11,10 +11,13 @@ from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.config import config_error, open_config
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import weight_files
+from murmura.swarm.huggingface.frozen import FrozenWeight
+from murmura.swarm.huggingface.fused import fuse_adapters
 from murmura.swarm.huggingface.limits import check_buffers, limited_modules
 from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.offline import offline
@@ -49,6 +52,22 @@ class CausalLm(StageModule):
         self.activations: Activations | None = None
         """Their estimated size, which `activation_budget` limits."""
         self.can_chunk = True
+        self.is_fused = False
+
+    def fuse(self) -> None:
+        self.is_fused = True
+        if hasattr(self.network, "peft_config"):
+            fuse_adapters(self.network)
+
+    def compilable(self) -> list[nn.Module]:
+        """Attention depends on the packing, and compiled code would keep frozen weights widened.
+
+        On a CPU, compiling the remaining parts gains nothing.
+        """
+        is_frozen = any(isinstance(weight, FrozenWeight) for weight in self.parameters())
+        if is_frozen or device_of(self).type == "cpu":
+            return []
+        return [m for m in self.modules() if type(m).__name__.endswith(("MLP", "RMSNorm"))]
 
     def savings(self, tokens: int) -> Savings:
         """Choose how a microbatch stays within the budget."""

@@ -12,6 +12,7 @@ from torch import Tensor, nn
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.sequences import IGNORED, PADDING
 from murmura.swarm.hosting.device import device_of, send
+from murmura.swarm.huggingface import fused
 from murmura.swarm.huggingface.packing import Pack, can_pack, packed_attention
 from murmura.swarm.huggingface.recomputation import chunked_cross_entropy, logits_of, recomputing
 
@@ -104,6 +105,8 @@ def token_losses(
             module.can_chunk = False
         output, states = _predict(network, places, inputs)
     logits = output.logits[places] if states is None else output.logits.flatten(0, 1)
+    if module.is_fused:
+        return fused.cross_entropy(logits, labels), output
     return F.cross_entropy(logits.float(), labels, reduction="none"), output
 
 

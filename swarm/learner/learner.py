@@ -16,19 +16,23 @@ from murmura.protocols.earlier_names import formerly
 from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.hosting import finite, spool
-from murmura.swarm.hosting.device import precision
+from murmura.swarm.hosting.device import launch_seconds, precision
 from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.hosting.flat import FlatLayout, spans
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
+from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.model import Evaluator, TrainedBatch
 from murmura.swarm.learner.passes import FurtherDevices, NoOptimizer, Passes
 from murmura.swarm.learner.perturbation import Perturbation
 from murmura.swarm.learner.sample import Sample, Turns
 from murmura.swarm.learner.task import Batch, Batches, Evaluation, Task, TextTask
+from murmura.swarm.models.footprint import Transformer
 
 _LATE_WARMUP_STEPS: Final = 8
+_PROPORTIONAL_SHARE_MIN: Final = 0.1
 
 
 @formerly(room_bytes="spare_bytes")
@@ -56,6 +60,7 @@ class Learner:
         spare_bytes: int | None = None,
         quota: Quota | None = None,
         workers: FurtherDevices | None = None,
+        speedups: Speedups = NO_SPEEDUPS,
     ) -> None:
         self._run = run
         self.task = task
@@ -70,7 +75,8 @@ class Learner:
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
         microbatches = Microbatches(run, self.hosted, task.at_once, spare_bytes)
-        self.passes = Passes(self.hosted, microbatches, task.loss)
+        acceleration = Acceleration(run, self.hosted, speedups, spare_bytes)
+        self.passes = Passes(self.hosted, microbatches, task.loss, acceleration)
         self.workers = workers
         module = self.hosted.module
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
@@ -142,7 +148,14 @@ class Learner:
         except NonFiniteError:
             hosted.reset_gradient()
             return TrainedBatch(value, finite=False)
-        return TrainedBatch(value, finite=True, gradient_s=gradient_s)
+        return TrainedBatch(value, finite=True, gradient_s=self._proportional(gradient_s))
+
+    def _proportional(self, passes_s: float) -> float:
+        """Leave out a GPU's launch time. The plan then gives it batches that are worth launching."""
+        model = self._run.model
+        layers = model.layers if isinstance(model, Transformer) else 1
+        fixed_s = launch_seconds(self.hosted.device, layers)
+        return max(passes_s - fixed_s, passes_s * _PROPORTIONAL_SHARE_MIN)
 
     @torch.no_grad()
     def _add_proximal_term(self, gradient: Tensor) -> None:

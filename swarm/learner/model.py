@@ -21,7 +21,7 @@ class TrainedBatch:
     finite: bool
     """Whether the loss and the gradient were finite. If not, the model is unchanged."""
     gradient_s: float = field(default=0.0, compare=False)
-    """The time of its forward and backward passes; 0 if unknown."""
+    """The time of its passes that is proportional to the batch size; 0 if unknown."""
     samples: int | None = None
     """Its size, if that may differ from the run's batch size."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol
 
@@ -9,8 +10,8 @@ import torch
 from torch import Tensor, nn
 
 from murmura.protocols.errors import LocalProtocolError
-from murmura.swarm.hosting.device import precision
 from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.batch import Batch
 from murmura.swarm.learner.microbatches import Microbatches
 
@@ -43,8 +44,10 @@ class Passes:
         hosted: HostedModule,
         microbatches: Microbatches,
         loss: Callable[[nn.Module, Batch], Tensor],
+        acceleration: Acceleration,
     ) -> None:
         self.hosted, self.microbatches, self._loss = hosted, microbatches, loss
+        self.acceleration = acceleration
 
     def compute(self, share: Batch, samples: int, *, gradient: bool) -> float:
         """Return a share's part of the mean loss over a batch of this many samples.
@@ -53,13 +56,15 @@ class Passes:
         """
         if not len(share.x):
             return 0.0
-        work = self._differentiate if gradient else self._evaluate
-        return self.microbatches.retrying(lambda: work(self._losses(share, samples)))
+        if not gradient:
+            return self.microbatches.retrying(lambda: self._evaluate(share, samples))
+        passes = functools.partial(self._differentiate, share, samples)
+        return self.microbatches.retrying(lambda: self.acceleration.differentiate(passes))
 
-    def _differentiate(self, losses: Iterator[Tensor]) -> float:
+    def _differentiate(self, share: Batch, samples: int) -> float:
         values = []
         try:
-            for loss in losses:
+            for loss in self._losses(share, samples):
                 self.hosted.backpropagate(loss)
                 values.append(loss.detach())
         except BaseException:
@@ -68,13 +73,13 @@ class Passes:
         return float(sum(torch.stack(values).tolist()))
 
     @torch.no_grad()
-    def _evaluate(self, losses: Iterator[Tensor]) -> float:
-        return sum(map(float, losses))
+    def _evaluate(self, share: Batch, samples: int) -> float:
+        return sum(map(float, self._losses(share, samples)))
 
     def _losses(self, share: Batch, samples: int) -> Iterator[Tensor]:
         hosted = self.hosted
         for part in self.microbatches.split(share):
-            with precision(hosted.device):
+            with self.acceleration.precision():
                 loss = self._loss(hosted.module, part.to(hosted.device))
             yield loss * (len(part.x) / samples)
 

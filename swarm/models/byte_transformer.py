@@ -210,6 +210,9 @@ class ByteTransformerStage(StageModule):
                 x = end.narrow(x, tokens)
         return cast("Tensor", self.head(_norm(x))) if self.cut.is_last else x
 
+    def compilable(self) -> list[nn.Module]:
+        return list(self.layers.values())
+
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,). The last stage only."""
         logits = self(x)  # (B, T, 256)

@@ -25,6 +25,13 @@ class StageModule(nn.Module):
         """Return each sequence's mean cross entropy in nats per token, (B,). The last stage only."""
         raise NotImplementedError("only the last stage has a loss")
 
+    def fuse(self) -> None:
+        """Switch to faster operations that differ only in rounding, if the model has any."""
+
+    def compilable(self) -> list[nn.Module]:
+        """Return the repeated parts that `torch.compile` can trace whole, each by itself."""
+        return []
+
 
 BuildStage: TypeAlias = Callable[[Any, Cut, int], StageModule]
 """(run file's model spec, cut, seed) -> module on the CPU. Weights depend only on the seed and the

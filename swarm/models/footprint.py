@@ -161,6 +161,8 @@ def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -
     enough = min((1 << 24) // (model.layers * model.width), (1 << 26) // _vocabulary(model))
     if budget is None:
         return enough
+    if frozen_bytes(model, whole(model)):  # each microbatch widens all frozen weights again
+        enough *= 2
     fitting = activations.tokens_within(budget)
     return min(fitting, enough) if on_cpu else fitting
 

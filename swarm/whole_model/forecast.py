@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from typing import Final
 
@@ -72,10 +73,12 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
     activations = footprint.Activations.of(model, cut)
     if not trains:  # no layer's activations are kept
         activations = replace(activations, layers=0)
-    microbatch = max(model.context, footprint.microbatch_tokens(model, None, on_cpu=True))
-    most = activations.size(
-        min(microbatch, run.training.batch * model.context), footprint.Savings()
+    budget, tokens = (
+        None if run.security.verify else sys.maxsize,
+        run.training.batch * model.context,
     )
+    microbatch = max(model.context, footprint.microbatch_tokens(model, budget, on_cpu=True))
+    most = activations.size(min(microbatch, tokens), footprint.Savings())
     # Members of a verified run must compute alike, so none adapts its steps to its memory.
     least = most if run.security.verify else activations.size_within(model.context, 0)
     return (
@@ -88,6 +91,7 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
             host_bytes=max(weights, shared + vector),
             activation_bytes_min=least,
             activation_bytes_max=most,
+            gpu_activation_bytes_max=activations.size(tokens, footprint.Savings()),
             worker_bytes=0 if run.security.verify else worker,
         ),
     )

@@ -28,6 +28,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.export.writing import write_export
 from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.hosting.speedups import Speedups
 from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.learner.answering import score_answers
 from murmura.swarm.learner.learner import Learner
@@ -164,11 +165,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return "", model.learner.flat
 
     def _build_learner(
-        self, task: Task, batches: Batches, wanted: str, spare_bytes: int | None
+        self, task: Task, batches: Batches, wanted: str, spare_bytes: int | None, speedups: Speedups
     ) -> Learner:
         """On the compute thread. Raises DeviceError."""
-        run = self._run
-        learner = open_learner(run, task, batches, wanted, seed=self._seed, spare_bytes=spare_bytes)
+        learner = open_learner(
+            self._run, task, batches, wanted,
+            seed=self._seed, spare_bytes=spare_bytes, speedups=speedups,
+        )  # fmt: skip
         if idle := idle_gpus(wanted, learner.hosted.device):
             self._advice = (f"idle GPUs: {', '.join(idle)}; `murmura run --device all` uses them",)
             log.warning("%s", *self._advice)
@@ -180,7 +183,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         if self._run.security.verify:  # devices and microbatch sizes differ in rounding
             log.warning("a verified run trains on the CPU only, so that others can recompute it")
             where = "cpu", None
-        learner: Learner = await compute.run_own(self._build_learner, task, batches, *where)
+        learner: Learner = await compute.run_own(
+            self._build_learner, task, batches, *where, compute.speedups
+        )
         self._model, self._learner = await self._open_model(learner, resources), learner
         return learner
 

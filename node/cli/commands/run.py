@@ -53,6 +53,8 @@ _SETTINGS = {
     "Compute": {
         "threads": ("N", "Compute threads. [default: all cores but one]"),
         "nice": ("N", "CPU niceness, from 0 (equal share) to 19 (idle time only)."),
+        "cpu_bfloat16": ("", "Train in bfloat16 on a CPU that has instructions for it."),
+        "compile": ("", "Use torch.compile after 15 minutes of training."),
         "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
     },
     "Role": {

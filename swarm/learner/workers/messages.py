@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass, replace
+from dataclasses import asdict, astuple, dataclass, replace
 from typing import Any, Self
 
 import msgpack
@@ -11,6 +11,7 @@ from torch import Tensor
 
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.spec import run_from_plain
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.learner.batch import Batch, ExampleBatch
 from murmura.swarm.models.classifier import SampleShape
 from murmura.swarm.tensors.wire import bytes_of
@@ -27,6 +28,7 @@ class Setup:
     spare_bytes: int | None
     """Host memory for one device's activations."""
     threads: int
+    speedups: Speedups = NO_SPEEDUPS
 
     def to_plain(self) -> dict[str, Any]:
         model = self.run.model
@@ -37,6 +39,7 @@ class Setup:
             "sample_shape": self.sample_shape and astuple(self.sample_shape),
             "spare_bytes": self.spare_bytes,
             "threads": self.threads,
+            "speedups": asdict(self.speedups),
         }
 
     @classmethod
@@ -50,6 +53,7 @@ class Setup:
             sample_shape=shape and SampleShape(*shape),
             spare_bytes=plain["spare_bytes"],
             threads=plain["threads"],
+            speedups=Speedups(**plain["speedups"]),
         )
 
 

@@ -9,6 +9,7 @@ import torch
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import describe_device, find_devices, gpus
 from murmura.swarm.hosting.device_names import ALL
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import Batches, Task
 from murmura.swarm.learner.workers.messages import Setup
@@ -18,7 +19,14 @@ log = logging.getLogger(__name__)
 
 
 def open_learner(
-    run: RunSpec, task: Task, batches: Batches, wanted: str, *, seed: int, spare_bytes: int | None
+    run: RunSpec,
+    task: Task,
+    batches: Batches,
+    wanted: str,
+    *,
+    seed: int,
+    spare_bytes: int | None,
+    speedups: Speedups = NO_SPEEDUPS,
 ) -> Learner:
     """Return a learner whose workers, if any, are ready. Raises DeviceError.
 
@@ -31,15 +39,15 @@ def open_learner(
     workers, spare_bytes = None, spare_bytes and spare_bytes // len(devices)
     if further:
         threads = torch.get_num_threads() if first == "cpu" else 1
-        shape = task.sample_shape
         setup = Setup(
-            run=run, seed=seed, sample_shape=shape, spare_bytes=spare_bytes, threads=threads
-        )
+            run=run, seed=seed, sample_shape=task.sample_shape,
+            spare_bytes=spare_bytes, threads=threads, speedups=speedups,
+        )  # fmt: skip
         workers = Workers(setup, further)
     try:
         learner = Learner(
-            run, task, batches,
-            seed=seed, device=first, spare_bytes=spare_bytes, quota=task.quota, workers=workers,
+            run, task, batches, seed=seed, device=first, spare_bytes=spare_bytes,
+            quota=task.quota, workers=workers, speedups=speedups,
         )  # fmt: skip
         if workers is not None:
             workers.wait_until_ready(learner.passes, required=wanted != ALL)

@@ -10,6 +10,7 @@ import torch
 from murmura.swarm.hosting.channel import Channel, Message
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.learner.acceleration import Acceleration
 from murmura.swarm.learner.microbatches import Microbatches
 from murmura.swarm.learner.passes import NoOptimizer, Passes
 from murmura.swarm.learner.task import TextTask, classification_loss
@@ -58,4 +59,5 @@ def _load(setup: Setup, device: str) -> Passes:
         module, at_once = build_whole(run.model, setup.sample_shape, setup.seed), None
     hosted = HostedModule(module, NoOptimizer, device=device)
     loss = task.loss if setup.sample_shape is None else classification_loss
-    return Passes(hosted, Microbatches(run, hosted, at_once, setup.spare_bytes), loss)
+    acceleration = Acceleration(run, hosted, setup.speedups, setup.spare_bytes)
+    return Passes(hosted, Microbatches(run, hosted, at_once, setup.spare_bytes), loss, acceleration)

@@ -9,6 +9,7 @@ import pytest
 
 from murmura.node.cli.commands.new import run_file_for
 from murmura.node.create.fine_tuning import STEPS_MIN, new_tuned_run
+from murmura.node.create.length import Length
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from tests.swarm.huggingface.folders import make_folder, write_letters
@@ -53,3 +54,18 @@ def test_a_model_that_cannot_be_cut_is_refused_before_there_is_a_run(tmp_path: P
     assert "collective" in run_file_for(str(letters), model=str(model))
     with pytest.raises(ConfigError, match=r"OPT.*train it whole"):
         run_file_for(str(letters), model=str(model), stages=2)
+
+
+@pytest.mark.parametrize(
+    ("sequences", "length", "batch"),
+    [(3000, 100, 8), (32_000, 100, 20), (10**6, 100, 128), (10**6, 1024, 32), (10**6, 8192, 8)],
+)
+def test_a_long_run_has_batches_of_about_32k_tokens(sequences, length, batch):
+    model = HuggingFaceSpec(
+        kind="huggingface", sha256="1" * 64, parameters=10**8, layers=3, width=64, vocabulary=300
+    )
+    text = new_tuned_run(
+        "long", DATA, [], model, has_weights=True, cores=2,
+        sequences=sequences, tokens=sequences * length, length=Length(passes=1),
+    )  # fmt: skip
+    assert tomllib.loads(text)["training"]["batch"] == batch

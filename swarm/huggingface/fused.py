@@ -1,0 +1,49 @@
+"""Forms of LoRA and of the cross entropy that allocate fewer large tensors. Only rounding differs."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+
+def fuse_adapters(network: nn.Module) -> None:
+    """Make linear layers add their adapter's product in place. They have no dropout and no variant."""
+    from peft.tuners.lora import Linear
+
+    for layer in network.modules():
+        if type(layer) is Linear:
+            layer.forward = functools.partial(_adapted, layer)
+
+
+def _adapted(layer: Any, x: Tensor) -> Tensor:
+    if layer.disable_adapters or layer.merged:
+        return type(layer).forward(layer, x)  # type: ignore[no-any-return]
+    (name,), rows = layer.active_adapters, x.reshape(-1, x.size(-1))
+    y: Tensor = layer.base_layer(rows)
+    narrow = layer.lora_A[name](rows) * layer.scaling[name]
+    if y._base is not None:  # modifying a view would make the backward pass copy it
+        y = y.clone()
+    return y.addmm_(narrow, layer.lora_B[name].weight.T.to(y.dtype)).view(*x.shape[:-1], -1)
+
+
+class _CrossEntropy(torch.autograd.Function):
+    """The backward pass turns the saved log-probabilities into the gradient, so it runs only once."""
+
+    @staticmethod
+    def forward(ctx: Any, logits: Tensor, labels: Tensor) -> Tensor:
+        log_probabilities = logits.log_softmax(dim=1, dtype=torch.float32)
+        ctx.save_for_backward(log_probabilities, labels[:, None])
+        return -log_probabilities.gather(1, labels[:, None])[:, 0]
+
+    @staticmethod
+    def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor, None]:
+        (log_probabilities, labels), weights = ctx.saved_tensors, gradient[:, None]
+        return log_probabilities.exp_().mul_(weights).scatter_add_(1, labels, -weights), None
+
+
+def cross_entropy(logits: Tensor, labels: Tensor) -> Tensor:
+    """Return the loss (N,) in float32 of logits (N, vocabulary) for labels (N,)."""
+    return _CrossEntropy.apply(logits, labels)  # type: ignore[no-any-return, no-untyped-call]

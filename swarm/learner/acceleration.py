@@ -1,0 +1,115 @@
+"""Applies a node's `Speedups` to the passes that compute gradients. Evaluations stay as they are."""
+
+from __future__ import annotations
+
+import logging
+import time
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, Final
+
+import torch
+from torch import nn
+
+from murmura.protocols.run import RunSpec
+from murmura.swarm.hosting.device import cpu_has_bfloat16, precision
+from murmura.swarm.hosting.errors import StepInterruptedError
+from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.hosting.progress import allowing
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
+from murmura.swarm.models.contract import StageModule
+from murmura.swarm.models.footprint import Transformer
+
+log = logging.getLogger(__name__)
+
+COMPILE_AFTER_S = 900.0
+"""About the training time over which compiling repays itself. Waiting this long keeps the loss
+small in a run that ends soon afterwards, and needs no forecast of how long the node stays."""
+_COMPILING_S: Final = 600.0
+"""How long a compiled pass may show no progress. Any of them may compile for a new shape."""
+_COMPILER_BYTES: Final = 1 << 30
+_BFLOAT16_WIDTH_MIN: Final = 512
+"""In narrower models, the conversions take much of the time that the products save."""
+
+
+class Acceleration:
+    """Speedups for one model on one device. Verified runs get none, because members recompute steps.
+
+    Args:
+      spare_bytes: host memory for activations, if known.
+    """
+
+    def __init__(
+        self, run: RunSpec, hosted: HostedModule, wanted: Speedups, spare_bytes: int | None
+    ) -> None:
+        module, self._device = hosted.module, hosted.device
+        wanted = NO_SPEEDUPS if run.security.verify else wanted
+
+        def fits(size: int) -> bool:
+            return spare_bytes is None or spare_bytes >= 2 * size
+
+        is_wide = isinstance(run.model, Transformer) and run.model.width >= _BFLOAT16_WIDTH_MIN
+        self._cpu_bfloat16 = (
+            wanted.cpu_bfloat16
+            and is_wide
+            and self._device.type == "cpu"
+            and cpu_has_bfloat16()
+            and fits(2 * hosted.flat.numel())  # autocast keeps a copy of the trained weights
+        )
+        if self._cpu_bfloat16:
+            log.info("training with bfloat16 matrix products; --no-cpu-bfloat16 turns this off")
+        self._parts: list[nn.Module] = []
+        if isinstance(module, StageModule):
+            if wanted.fused:
+                module.fuse()
+            if wanted.compile and fits(_COMPILER_BYTES):
+                self._parts = module.compilable()
+        self._compiled: dict[nn.Module, Callable[..., Any]] = {}
+        self._trained_s = 0.0
+
+    @property
+    def is_compiled(self) -> bool:
+        return bool(self._compiled)
+
+    def precision(self) -> AbstractContextManager[object]:
+        """Return the context for a forward pass."""
+        if self._cpu_bfloat16 and torch.is_grad_enabled():
+            return torch.autocast("cpu", torch.bfloat16)
+        return precision(self._device)
+
+    def differentiate(self, passes: Callable[[], float]) -> float:
+        """Call forward and backward passes that leave no gradient if they fail, and return the loss."""
+        if self._parts and self._trained_s >= COMPILE_AFTER_S:
+            try:
+                with self._compiled_parts():
+                    return passes()
+            except (torch.OutOfMemoryError, StepInterruptedError):
+                raise
+            except Exception as error:  # noqa: BLE001 - any other cause recurs below
+                reason = str(error).strip().partition("\n")[0]
+                log.info("training continues without torch.compile: reason=%s", reason)
+                self._parts, self._compiled = [], {}
+        started_s = time.perf_counter()
+        loss = passes()
+        self._trained_s += time.perf_counter() - started_s
+        return loss
+
+    @contextmanager
+    def _compiled_parts(self) -> Iterator[None]:
+        """Parts of one class and shape share their compiled code."""
+        with allowing(_COMPILING_S), warnings.catch_warnings(action="ignore"):
+            if not self._compiled:
+                log.info("compiling the model's layers; --no-compile turns this off")
+                options: dict[str, Any] = {"compile_threads": 1}  # more would start processes
+                self._compiled = {
+                    part: torch.compile(part.forward, fullgraph=True, options=options)
+                    for part in self._parts
+                }
+            try:
+                for part, forward in self._compiled.items():
+                    part.forward = forward
+                yield
+            finally:
+                for part in self._compiled:
+                    del part.forward
