@@ -5,6 +5,8 @@ from __future__ import annotations
 import gc
 import logging
 import os
+from collections import deque
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 
@@ -151,10 +153,34 @@ def device_of(module: nn.Module) -> torch.device:
 
 
 def send(tensor: Tensor, device: torch.device) -> Tensor:
-    """Return a small tensor on a device, without waiting for the work that is queued there."""
+    """Return a small tensor or a block on a device, without waiting for the work that is queued there."""
     if not tensor.is_cpu or device.type == "cpu":
         return tensor.to(device)
     return (tensor.pin_memory() if device.type == "cuda" else tensor).to(device, non_blocking=True)
+
+
+def on_host(blocks: Iterable[Tensor]) -> Iterator[Tensor]:
+    """Yield blocks on the host. A GPU copies the next into pinned memory while the caller uses one."""
+    copies: deque[tuple[Tensor, Any]] = deque()
+
+    def finished() -> Tensor:
+        copy, event = copies.popleft()
+        event.synchronize()
+        return copy
+
+    for block in blocks:
+        if block.device.type != ACCELERATOR:
+            yield block.cpu()
+            continue
+        copy = torch.empty(block.shape, dtype=block.dtype, pin_memory=block.is_cuda)
+        copy.copy_(block, non_blocking=True)
+        with _backend().device(block.device):
+            (event := _backend().Event()).record()
+        copies.append((copy, event))
+        if len(copies) > 1:
+            yield finished()
+    while copies:
+        yield finished()
 
 
 def precision(device: torch.device) -> AbstractContextManager[object]:

@@ -57,8 +57,23 @@ class State:
 state = State()
 
 
+_pending = []
+"""Copies to the host that do not block. They happen when an event that follows them is awaited."""
+
+
+class _Event:
+    def record(self):
+        self._copies, _pending[:] = list(_pending), []
+
+    def synchronize(self):
+        for target, values in self._copies:
+            target.copy_(values)
+
+
 class _Backend(backend_registration._DummyBackendModule):
     """`torch.card`: the part of `torch.cuda` that Murmura and torch use."""
+
+    Event = _Event
 
     def get_amp_supported_dtype(self):
         return [torch.bfloat16]
@@ -194,6 +209,9 @@ def _compute(op, *args, **kwargs):
 
 
 def _copy(source, target, non_blocking=False):
+    if non_blocking and target.is_cpu:
+        _pending.append((target.zero_(), _as_host(source).clone()))
+        return target
     state.waits += source.device != target.device and not (non_blocking and _on_card(target))
     _as_host(target).copy_(_as_host(source))
     return target

@@ -11,10 +11,15 @@ import torch
 from torch import nn
 
 from murmura.node.doctor.gpu_check import check_gpus
+from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.device import find_device, free_bytes, precision
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.progress import Activity, watch_layers
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import open_task
 from tests.devices.card import CARD, NAME
+from tests.swarm.learner.test_learner import RUN
 
 
 def test_the_simulation_has_the_rules_of_a_gpu(card):
@@ -76,3 +81,20 @@ def test_a_backward_pass_is_followed_on_the_device_thread(card):
         y.sum().backward()
         assert threads[0] != threading.get_ident()
         assert activity.progress.layers_computed == 4
+
+
+def test_a_round_copies_its_blocks_without_waiting_for_the_whole_queue(card, monkeypatch):
+    monkeypatch.setattr(spool, "BLOCK_ELEMENTS", 64)
+    results = []
+    for device in ("cpu", NAME):
+        task = open_task(RUN)
+        learner = Learner(RUN, task, task.batches(0, salt=b""), seed=1, device=device)
+        outer = Replica(learner, RUN.table).outer
+        assert len(outer.fragments.spans(0)) > 4
+        learner.flat.detach().mul_(0.5)
+        card.reset()
+        gradient = outer.outer_gradient(learner.flat, 0)
+        outer.mix_into(learner.flat, 0, kept=0.0, since=3 * gradient)
+        assert card.waits == 0
+        results.append((gradient, learner.flat.cpu()))
+    torch.testing.assert_close(*results, rtol=0, atol=0)

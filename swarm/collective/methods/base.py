@@ -8,7 +8,7 @@ thread, on one fragment at a time.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -20,6 +20,7 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.collective.methods.layout import Fragments
 from murmura.swarm.hosting import spool
+from murmura.swarm.hosting.device import on_host, send
 from murmura.swarm.hosting.finite import require_finite
 from murmura.swarm.hosting.flat import FlatLayout
 from murmura.swarm.hosting.progress import advance
@@ -134,8 +135,8 @@ class OuterMethod(ABC):
         """
         size, dtype = self.fragments.size(fragment), self.parameters.dtype
         gradient = spool.empty(size, dtype, folder) if out is None else out
-        for span in self.fragments.spans(fragment):
-            spool.release(self._outer_gradient(local, fragment, span, gradient[span]))
+        for span, own in self._local_blocks(local, fragment):
+            spool.release(self._outer_gradient(own, fragment, span, gradient[span]))
         return gradient
 
     @torch.no_grad()
@@ -143,22 +144,21 @@ class OuterMethod(ABC):
         self, local: Tensor, fragment: int, earlier: Tensor, *, out: Tensor
     ) -> Tensor:
         """Return the outer gradient minus an earlier one, which `out` may be. Raises NonFiniteError."""
-        spans = self.fragments.spans(fragment)
-        block = torch.empty(spans[0].stop, dtype=self.parameters.dtype)
-        for span in spans:
-            now = self._outer_gradient(local, fragment, span, block[: span.stop - span.start])
+        block = torch.empty(self.fragments.spans(fragment)[0].stop, dtype=self.parameters.dtype)
+        for span, own in self._local_blocks(local, fragment):
+            now = self._outer_gradient(own, fragment, span, block[: span.stop - span.start])
             torch.sub(now, earlier[span], out=out[span])
             spool.release(earlier[span])
             spool.release(out[span])
         return out
 
-    def _outer_gradient(
-        self, local: Tensor, fragment: int, span: slice, out: Tensor | None = None
-    ) -> Tensor:
-        read = self.fragments.read
-        out = torch.sub(
-            read(self.parameters, fragment, span), read(local, fragment, span).cpu(), out=out
-        )
+    def _local_blocks(self, local: Tensor, fragment: int) -> Iterator[tuple[slice, Tensor]]:
+        spans = self.fragments.spans(fragment)
+        blocks = on_host(self.fragments.read(local, fragment, span) for span in spans)
+        return zip(spans, blocks, strict=True)
+
+    def _outer_gradient(self, own: Tensor, fragment: int, span: slice, out: Tensor) -> Tensor:
+        torch.sub(self.fragments.read(self.parameters, fragment, span), own, out=out)
         require_finite(out)
         advance()
         return out
@@ -173,12 +173,12 @@ class OuterMethod(ABC):
           since: (size,), subtracted from the result.
         """
         for span in self.fragments.spans(fragment):
-            mixed = self.fragments.read(self.parameters, fragment, span).to(local.device)
+            mixed = send(self.fragments.read(self.parameters, fragment, span), local.device)
             if kept:
                 mixed = mixed.lerp(self.fragments.read(local, fragment, span), kept)
             if since is not None:
                 own = self.fragments.read(local, fragment, span)
-                mixed = torch.sub(mixed, since[span].to(local), out=own)
+                mixed = torch.sub(mixed, send(since[span], local.device).to(own.dtype), out=own)
                 spool.release(since[span])
             self.fragments.scatter(mixed, fragment, local, span)
             advance()
