@@ -55,7 +55,7 @@ from murmura.protocols.collective.plan import (
 )
 from murmura.protocols.collective.planner import first_plan, next_plan
 from murmura.protocols.collective.progress import Taken
-from murmura.protocols.collective.recipe import Budget
+from murmura.protocols.collective.recipe import ALONE_S, Budget
 from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.spot_checks import SpotCheck, Verifier
@@ -96,6 +96,7 @@ class AdaptiveCollective(Collective):
         self._name = member_name(own)
         self._first_plan = first_plan(budget, first_step)
         self._now_s = self._begun_s = 0.0
+        self._began_alone = False
         self._outcome: tuple[OuterRates, Plan] | None = None
         """The outer rates and next plan of the mean that has arrived."""
         self._verifier = Verifier(self._name, budget, self._rng)
@@ -335,7 +336,8 @@ class AdaptiveCollective(Collective):
         }
         if self._spec.spot_checks:
             self._check = self._verifier.choose(self.plan, reports)
-        self._outcome = next_plan(self.budget, self.plan, event.version, reports)
+        alone_s = self.workload.alone_s
+        self._outcome = next_plan(self.budget, self.plan, event.version, reports, alone_s=alone_s)
         return ()
 
     def _miss(self, now_s: float, fragment: Fragment) -> None:
@@ -360,6 +362,8 @@ class AdaptiveCollective(Collective):
         if finite and self._outcome is not None:
             fragment.plan, fragment.trained = self._outcome[1], max(0, fragment.trained)
             self.workload.averaged()
+            if self._began_alone:
+                self.workload.timed_alone(now_s - self._begun_s)
             if len(fragment.plan.shares) < len(fragment.group):
                 self.workload.group_shrank()
             self._follow_plan()
@@ -447,7 +451,7 @@ class AdaptiveCollective(Collective):
         if is_idle and self._misses == 1 and not self._call() and self._now_s < silent_at_s:
             self._lost_until_s = silent_at_s  # we cannot know how long the first step takes
             return False
-        if self._fresh >= share.target or not self.workload.backlog:
+        if self._fresh >= share.target or not self.workload.backlog or self._keeps_joiner_waiting:
             return True
         # An early announcement cannot cut our work short, and the last round has no successor.
         needed = 1.0 if self.plan.version >= self.budget.steps else 0.5
@@ -455,6 +459,13 @@ class AdaptiveCollective(Collective):
         return bool(self._fresh and self._call()) and (
             is_late or self._fresh >= needed * share.target
         )
+
+    @property
+    def _keeps_joiner_waiting(self) -> bool:
+        """A lone peer's round may be long, and ends early for a peer that has its state."""
+        is_open = len(self.plan.shares) == 1 and self.plan.version < self.budget.steps
+        has_waited = is_open and self._now_s >= self._planned_s + ALONE_S
+        return bool(has_waited and self._fresh and self.gathering.peers)
 
     def _is_entry_due(self) -> bool:
         """Enter the members' round, or take the run over if they are gone or silent."""
@@ -488,9 +499,12 @@ class AdaptiveCollective(Collective):
         )
         self._begun_s = self._now_s
         begun = super()._begin(index)
+        self._began_alone = (
+            begun.alone or not peers or self._misses - self.rejected_in_row >= _RETRIES
+        )
         return replace(
             begun,
             weight=min(report.samples, self._spec.averaging.weight_max) or _EMPTY_WEIGHT,
-            alone=begun.alone or not peers or self._misses - self.rejected_in_row >= _RETRIES,
+            alone=self._began_alone,
             note=to_bytes(replace(report, confirmed=self._verifier.confirmed(self.plan))),
         )

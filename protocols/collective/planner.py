@@ -34,6 +34,7 @@ from murmura.protocols.collective.recipe import (
     Budget,
     Cost,
     Setup,
+    alone_stretch,
     best_setup,
     lr_scale,
     outer_rates,
@@ -118,9 +119,19 @@ def resumed_plan(budget: Budget, plan: Plan, version: int) -> Plan:
 
 
 def next_plan(
-    budget: Budget, plan: Plan, version: int, reports: Mapping[bytes, Report]
+    budget: Budget,
+    plan: Plan,
+    version: int,
+    reports: Mapping[bytes, Report],
+    *,
+    alone_s: float = 0.0,
 ) -> tuple[OuterRates, Plan]:
-    """Return the outer rates of the round that has ended at `version`, and the next round's plan."""
+    """Return the outer rates of the round that has ended at `version`, and the next round's plan.
+
+    Args:
+      alone_s: the time that this peer needs for a round by itself. It counts only in a group of
+        one, where nobody else derives the plan.
+    """
     everybody = _members(plan, reports)
     credited = [member.report.samples for member in everybody]
     done = min(budget.samples, plan.done + sum(credited) if plan.shares else plan.cursor)
@@ -132,7 +143,8 @@ def next_plan(
     stretch = min(STRETCH_MAX, 2 * plan.stretch) if joining else 1
 
     # Rounds start short, because nothing has been measured yet.
-    span = min(stretch * sum(setup.targets), budget.samples // ROUNDS_MIN, 2 * done)
+    factor = max(stretch, alone_stretch(setup, alone_s) if len(reports) == 1 else 1)
+    span = min(factor * sum(setup.targets), budget.samples // ROUNDS_MIN, 2 * done)
     targets = [
         batch * max(1, round(target / batch * span / sum(setup.targets)))
         for batch, target in zip(setup.batches, setup.targets, strict=True)

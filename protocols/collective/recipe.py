@@ -22,8 +22,10 @@ OVERLAP_MAX: Final = 0.5
 ROUNDS_MIN: Final = 8
 _OVERLAP_COST: Final = 0.25
 """Overlapped communication still costs this share of its time, in CPU and stale gradients."""
-_ALONE_S: Final = 10.0
+ALONE_S: Final = 10.0
 """The round of a peer that is alone, which is how long a joining peer waits."""
+_ALONE_HOST_SHARE: Final = 0.03
+"""With a large model, that round is longer, so that its outer step takes at most this share."""
 _RATE_MAX: Final = 1.5
 """At 2, peers that converge within a round would oscillate."""
 _GROWTHS: Final = (1, 1.5, 2, 3, 4, 6, 8, 12, 16, 32, 64)
@@ -100,7 +102,7 @@ class Setup:
 def best_setup(budget: Budget, costs: tuple[Cost, ...], link_s: float) -> Setup:
     """Return the setup that reaches a given loss soonest, if averaging takes `link_s`."""
     if len(costs) == 1:
-        steps = min(int(_ALONE_S / costs[0].step_s(budget.batch)), budget.steps // (8 * ROUNDS_MIN))
+        steps = min(int(ALONE_S / costs[0].step_s(budget.batch)), budget.steps // (8 * ROUNDS_MIN))
         return _setup(budget, costs, (budget.batch,), max(1, steps), 0.0)
     speed = math.fsum(1 / cost.sample_s for cost in costs)
     exact = [budget.batch / cost.sample_s / speed for cost in costs]
@@ -145,6 +147,12 @@ def _setup(
     by_batch = (1 + needed / budget.steps) / (1 + needed / min(budget.steps, rounds * steps))
     drift = (1 - 1 / peers) * recipe.rounds_needed / rounds + recipe.peer_cost * (peers - 1)
     return Setup(batches, targets, compute_s, compute_s + link_s - hidden_s, by_batch / (1 + drift))
+
+
+def alone_stretch(setup: Setup, host_s: float) -> int:
+    """Return the factor on a lone peer's round, if its outer step blocks training for `host_s`."""
+    wanted_s = host_s / _ALONE_HOST_SHARE
+    return math.ceil(wanted_s / setup.compute_s) if wanted_s > ALONE_S else 1
 
 
 def effective_peers(samples: Sequence[int]) -> float:

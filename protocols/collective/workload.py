@@ -23,6 +23,7 @@ class Workload:
         self._steps: deque[Cost] = deque(maxlen=_RECENT_STEPS)
         self._links_s: deque[float] = deque(maxlen=_RECENT_ROUNDS)
         self._best_link_s = SECONDS_MAX
+        self._alone_s = deque([0.0], maxlen=_RECENT_ROUNDS)
 
     @property
     def backlog(self) -> int:
@@ -62,6 +63,14 @@ class Workload:
     def timed_round(self, seconds: float) -> None:
         self._links_s.append(min(SECONDS_MAX, seconds))
         self._best_link_s = min(self._best_link_s, seconds)
+
+    def timed_alone(self, seconds: float) -> None:
+        self._alone_s.append(seconds)
+
+    @property
+    def alone_s(self) -> float:
+        """The time from the start of a round without others to its outer step; 0 until it is known."""
+        return min(self._alone_s)
 
     def group_shrank(self) -> None:
         """The peer that is gone may have caused the recent delays, so assume the best again."""

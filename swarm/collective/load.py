@@ -7,7 +7,14 @@ from dataclasses import replace
 from typing import Final
 
 from murmura.protocols.collective.planner import STANDBY_GAIN
-from murmura.protocols.collective.recipe import Cost, best_setup
+from murmura.protocols.collective.recipe import (
+    ROUNDS_MIN,
+    Budget,
+    Cost,
+    Setup,
+    alone_stretch,
+    best_setup,
+)
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.host_work import blocking_seconds, codec_seconds, join_seconds
@@ -80,6 +87,8 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
     setup = best_setup(budget, (cost,) * active, link_s)
     if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
         active, setup = 1, alone
+    if active == 1:
+        setup = _stretched(budget, setup, blocking_seconds(run))
     round_s = setup.round_s + blocking_seconds(run)  # the members' planner does not count it
     rate = sum(setup.targets) / round_s
     useful = run.settings(CollectiveSpec).traits.efficiency * setup.efficiency * rate
@@ -96,6 +105,14 @@ def scaling(run: RunSpec, nodes: int, machine: Machine) -> Scaling:
         host_seconds=blocking_seconds(run),
         join_seconds=_join_seconds(run, active, round_s, machine.upload_bytes_s),
     )
+
+
+def _stretched(budget: Budget, setup: Setup, host_s: float) -> Setup:
+    """Return a lone peer's setup with the longer rounds that a large model gets."""
+    (target,) = setup.targets
+    factor = max(1, min(alone_stretch(setup, host_s), budget.samples // (ROUNDS_MIN * target)))
+    seconds = factor * setup.compute_s
+    return replace(setup, targets=(factor * target,), compute_s=seconds, round_s=seconds)
 
 
 def best_method(run: RunSpec, nodes: int, machine: Machine) -> MethodChoice:

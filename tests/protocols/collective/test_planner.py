@@ -113,3 +113,17 @@ def test_a_peer_that_withholds_its_link_time_still_goes_on_standby():
         _, plan = next_plan(budget, plan, plan.version, reports | {slow: Report(sample_s=1e6)})
     assert [item.name for item in plan.standby] == [slow]
     assert plan.round_s < 60
+
+
+@pytest.mark.parametrize(
+    ("members", "alone_s", "round_s"), [(1, 0.0, 10), (1, 0.2, 10), (1, 6.0, 200), (2, 6.0, None)]
+)
+def test_a_lone_peer_with_a_large_model_gets_long_rounds(members, alone_s, round_s):
+    budget = Budget(100_000, 8, RECIPES["pretraining"])
+    plan = Plan(version=10_001, done=80_000, cursor=80_008)
+    reports = dict.fromkeys(NAMES[:members], Report(sample_s=0.125))
+    _, planned = next_plan(budget, plan, plan.version, reports, alone_s=alone_s)
+    if round_s:
+        assert planned.round_s == pytest.approx(round_s)
+    else:  # the members' own measurements differ, and their plans must not
+        assert planned == next_plan(budget, plan, plan.version, reports)[1]

@@ -254,3 +254,19 @@ def test_the_last_round_waits_for_the_member_with_the_most_work():
     assert core.gathering.floor_s > 100
     core.fragments[0].plan = replace(core.plan, version=STEPS - 1)  # it joins early
     assert core.gathering.floor_s < 50
+
+
+def test_a_lone_peer_with_a_slow_outer_step_keeps_training_and_admits_a_joiner_soon():
+    world = started(1, steps=100_000)
+    (founder,) = world.nodes.values()
+    founder.job_s = lambda: 3.0
+    world.run(2000)
+    assert len(founder.positions) > 0.92 * 8 * 2000
+    rounds = founder.core.rounds
+    while founder.core.rounds == rounds:
+        world.run(world.now_s + 1)
+    assert founder.core.plan.round_s > 150
+    joiner = world.add(9, exchange_s=0.2)
+    world.run(world.now_s + 30)
+    assert joiner.positions
+    assert len(set(trained(world))) == len(trained(world))
