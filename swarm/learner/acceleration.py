@@ -58,7 +58,7 @@ class Acceleration:
             and fits(2 * hosted.flat.numel())  # autocast keeps a copy of the trained weights
         )
         if self._cpu_bfloat16:
-            log.info("training with bfloat16 matrix products; --no-cpu-bfloat16 turns this off")
+            log.info("training with bfloat16 products (`murmura run --no-cpu-bfloat16` does not)")
         self._parts: list[nn.Module] = []
         if isinstance(module, StageModule):
             if wanted.fused:
@@ -100,7 +100,7 @@ class Acceleration:
         """Parts of one class and shape share their compiled code."""
         with allowing(_COMPILING_S), warnings.catch_warnings(action="ignore"):
             if not self._compiled:
-                log.info("compiling the model's layers; --no-compile turns this off")
+                log.info("compiling the model's layers (`murmura run --no-compile` does not)")
                 options: dict[str, Any] = {"compile_threads": 1}  # more would start processes
                 self._compiled = {
                     part: torch.compile(part.forward, fullgraph=True, options=options)
