@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from murmura.protocols.frames import TensorSpec
     from murmura.swarm.calls import Guard, Rates
+    from murmura.swarm.data.shards.feed import Feed
     from murmura.swarm.hosting.compute import ComputeThread
     from murmura.swarm.models.cut import Cut
     from murmura.swarm.resources import Resources
@@ -154,6 +155,8 @@ class RunContext:
     """Waits until a stage's pretrained weights are on disk; None if all are."""
     ended: Callable[[], Awaitable[None]] = trio.sleep_forever
     """Waits until the run is reported finished, so that a node without data can fetch the model."""
+    feed: Feed | None = None
+    """Supplies the rows of a sharded corpus to a node that trains."""
 
     @property
     def me(self) -> PeerID:

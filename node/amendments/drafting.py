@@ -27,6 +27,7 @@ from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run.spec import pass_size
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.start import parameters_file
 
@@ -41,13 +42,13 @@ class NewLength:
         """Raises ConfigError."""
         steps = self.amount
         if self.unit != "steps":
-            data = run.data
-            if not isinstance(data, ExamplesSpec) or not data.training_tokens:
+            sequences, tokens = pass_size(run.data, run.model)
+            if not tokens:
                 raise ConfigError(
                     "the size of this run's data is unknown", "use `murmura amend --steps N`"
                 )
-            sequences = self.amount * data.training_sequences
-            sequences /= data.training_tokens if self.unit == "tokens" else 1
+            sequences *= self.amount
+            sequences /= tokens if self.unit == "tokens" else 1
             steps = sequences / run.training.batch
         return math.ceil(steps) + self.is_added * run.training.steps
 

@@ -13,12 +13,13 @@ import trio
 
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_end import RunEnd
+from murmura.node.assembly.shards import ShardSupply
 from murmura.node.run import model_store
 from murmura.node.run.file import options_of
 from murmura.node.run.file_places import MODEL, OWN_TEXT, text_from_members, who_gets
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
 from murmura.protocols.run.files import (
     LIST_BYTES_MAX,
     NamedFile,
@@ -77,6 +78,8 @@ class RunFiles:
         is_split = getattr(run.table, "stages", 1) > 1
         self._weights_sha256: str = getattr(run.table, "weights_sha256", "") if is_split else ""
         self._sparse: SparseModel | None = None
+        needs_shards = isinstance(run.data, ShardsSpec) and node.config.train
+        self.shards = ShardSupply(node, run, self.end) if needs_shards else None
 
     # --- fetching ---
 

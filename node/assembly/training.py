@@ -98,6 +98,7 @@ def build_services(node: Node) -> Iterable[Service]:
         fitting_stages=fitting_stages(run, node.config),
         fetch_weights=files.fetch_stage,
         ended=files.end.wait,
+        feed=files.shards.feed if files.shards else None,
     )
     if not run.security.verify:
         return (TrainingService(node, build_mode(context), files),)
@@ -237,6 +238,8 @@ class TrainingService:
             try:
                 await self._files.fetch(resources.codec)
                 nursery.start_soon(self._files.give)
+                if self._files.shards:
+                    nursery.start_soon(self._files.shards.run)
                 await trio.to_thread.run_sync(node.checkpoints.best.restore)
                 await nursery.start(mode.run, resources)
                 nursery.start_soon(self._monitor)
@@ -291,6 +294,8 @@ class TrainingService:
         if problem := self._refused or self._files.problem:
             return Progress(finished=False, problems=(problem,))
         progress = self._mode.progress()
+        if self._files.shards:
+            progress = self._files.shards.annotate(progress)
         history, run = self._node.checkpoints.best.history, self._node.run
         # In gossip, averaging with a distant model raises the loss for a while.
         if run.shares_steps and (
@@ -323,6 +328,7 @@ class TrainingService:
             | {"problems": list(progress["problems"]), "warnings": list(progress["warnings"])}
             | self._validation_status()
             | {"forecast": [dataclasses.asdict(part) for part in self._forecasts]}
+            | ({"shards": self._files.shards.feed.detail()} if self._files.shards else {})
             | self._mode.detail()
         )
 

@@ -36,6 +36,8 @@ _SHORT_RUN_TOKENS: Final = 8_000_000
 """Shorter runs learn more with half the batch size."""
 CONTEXT: Final = 128
 _EVALUATED_MIN: Final = 16
+_ORDERED: Final = ("examples", "shards")
+"""The data kinds whose samples have one order, which nodes share."""
 _ESCAPES: Final = {"\n": "\\n", '"': '\\"', "\\": "\\\\"}
 
 
@@ -144,7 +146,7 @@ lr = {chosen.lr or muon_rate(size.width)}            # of the hidden matrices; t
 
 def work_keys(data: Mapping[str, Any], batch: int, length: str, steps: int, takes_s: float) -> str:
     """Return the batch size and length. The other data kinds count steps, on each node."""
-    if data.get("kind") != "examples":
+    if data.get("kind") not in _ORDERED:
         return f"batch = {batch}\nsteps = {steps}"
     return (
         f"batch = {batch:<13} # sequences per step, shared by all nodes\n"
@@ -153,7 +155,7 @@ def work_keys(data: Mapping[str, Any], batch: int, length: str, steps: int, take
 
 
 def recipe_key(data: Mapping[str, Any], recipe: str) -> str:
-    if data.get("kind") != "examples":
+    if data.get("kind") not in _ORDERED:
         return "local_steps = 30      # steps between averaging rounds"
     return (
         f'recipe = "{recipe}"   # local batches, round length and outer rates adapt to the nodes\n'

@@ -39,7 +39,7 @@ _LORA_RATE: Final = 2e-3
 _FULL_RATE: Final = 1e-4
 """For 100 steps with 6 layers of width 768; docs/scaling.md has the sweeps."""
 _BYTES_PER_TOKEN: Final = 4
-_EIGHT_BITS: Final = "state_bits = 8        # saves 6 bytes of memory per parameter\n"
+EIGHT_BITS: Final = "state_bits = 8        # saves 6 bytes of memory per parameter\n"
 _FACTS: Final = """\
 teach = "facts"       # they are memorized, so there is no validation loss; `murmura eval` checks them
 evaluate_every = {every}   # steps between the samples in `murmura status`"""
@@ -106,7 +106,10 @@ def new_tuned_run(
     origin = "fine-tuned from pretrained weights" if has_weights else "trained from scratch"
     codec = averaging_keys(trained_parameters(model, whole(model)))
     if stages:
-        mode, table = "pipeline", _pipeline(stages, batch, layers, weights_sha256, chosen.members)
+        mode, table = (
+            "pipeline",
+            pipeline_table(stages, batch, layers, weights_sha256, chosen.members),
+        )
     elif own:
         mode = own.mode
         table = own.mode_table(steps, total / per_second, codec, pretrained=has_weights)
@@ -120,6 +123,22 @@ def new_tuned_run(
     rate = chosen.lr or f"{_rate(model, steps, batch, teach) if has_weights else 1e-3:.2g}"
     return f"""\
 {head_of(name, data, comments, mode=mode)}
+{model_table(model, origin)}
+[training]
+{work_keys(data, batch, length.key(total, tokens), steps, total / per_second)}
+{evaluation}
+
+[optimizer]
+lr = {rate}
+weight_decay = {0.01 if has_weights else 0.1}
+{schedule_keys(min(100, steps // 10))}
+{EIGHT_BITS if optimizer_bits == 8 else ""}
+{table}"""
+
+
+def model_table(model: HuggingFaceSpec, origin: str) -> str:
+    """Return `[model]`, with a comment on the origin of its weights."""
+    return f"""\
 [model]               # {model.parameters / 1e6:,.1f} million parameters; {origin}
 kind = "huggingface"
 folder = {toml(model.folder)}   # local path; does not affect the run ID
@@ -131,17 +150,7 @@ width = {model.width}
 vocabulary = {model.vocabulary}
 tied = {toml(model.tied)}          # {"input and output embeddings share weights" if model.tied else "input and output embeddings are separate"}
 context = {model.context}         # longest sequence in tokens
-{_adapters(model)}
-[training]
-{work_keys(data, batch, length.key(total, tokens), steps, total / per_second)}
-{evaluation}
-
-[optimizer]
-lr = {rate}
-weight_decay = {0.01 if has_weights else 0.1}
-{schedule_keys(min(100, steps // 10))}
-{_EIGHT_BITS if optimizer_bits == 8 else ""}
-{table}"""
+{_adapters(model)}"""
 
 
 def _long_run_batch(samples: float, sequence_tokens: float) -> int:
@@ -175,7 +184,7 @@ targets = {toml(model.lora.targets)}
 """
 
 
-def _pipeline(
+def pipeline_table(
     stages: int, batch: int, layers: Sequence[int], weights_sha256: str, members: int
 ) -> str:
     keys = f"layers = {list(layers)}   # in each stage\n" if layers else ""

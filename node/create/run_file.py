@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from murmura.node.create.byte_model import CONTEXT, MUON_PASSES, PASSES, new_run
+from murmura.node.create.corpus import shards_table
 from murmura.node.create.data_summary import summary_of
 from murmura.node.create.fine_tuning import TUNING_PASSES, new_tuned_run, samples_min
 from murmura.node.create.fitting import Fitter, Setup
@@ -19,6 +20,8 @@ from murmura.node.create.length import AUTOMATIC, Length
 from murmura.node.create.method import with_method
 from murmura.node.create.options import Overrides
 from murmura.node.create.own_data import OwnData
+from murmura.node.create.pretraining import length_warnings, new_pretraining_run
+from murmura.node.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError
 from murmura.node.host.config import load
 from murmura.node.host.container import cores_available
@@ -38,10 +41,14 @@ from murmura.swarm.data.corpus.survey import (
 )
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.report import Report
+from murmura.swarm.data.shards.survey import Located
 from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.huggingface.folder import GGUF_SUFFIX, end_tokens, weight_files
 from murmura.swarm.huggingface.stopping import answer_ends
 
+_LENGTH: Final = (
+    "Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)"
+)
 _GOALS: Final = {
     "facts": "Teaching facts ({how}): rows are repeated until the model knows them. If it should"
     " learn to handle new inputs instead, use `murmura new PATH --teach skill`",
@@ -94,12 +101,21 @@ class Choices:
         return Length(tokens=self.tokens, passes=self.passes, hours=self.hours)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Amount:
+    """What a model's settings depend on, whatever the data kind."""
+
+    context: int
+    sequences: int
+    tokens: int
+    validation_sequences: int
+    teach: Goal = "skill"
+    is_plain_text: bool = True
+
+
 def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises ConfigError."""
-    if choices.upload and (choices.stages or choices.own):
-        raise ConfigError(
-            "an upload bandwidth chooses a method only without pipelines and own data"
-        )
+    _check_upload(choices)
     options, report = _data_options(pattern, choices), Report()
     try:
         model, has_weights, limits = _open_model(choices)
@@ -127,7 +143,15 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     if model is None:
         text = _write(found, table, choices)
     else:
-        text = _write_tuned(found, table, model, has_weights, choices, say)
+        amount = _Amount(
+            context=found.context,
+            sequences=len(found.corpus.training),
+            tokens=found.data.training_tokens,
+            validation_sequences=len(found.corpus.validation),
+            teach=found.teach,
+            is_plain_text=found.data.chat is None,
+        )
+        text = _write_tuned(amount, table, model, has_weights, choices, say)
     run = run_from_plain(tomllib.loads(text), source="the new run")
     if choices.upload:
         tokens = found.data.training_tokens / found.data.training_sequences
@@ -142,12 +166,67 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         say("Training starts at once (`murmura new PATH --own-data --members N` waits for others)")
     if choices.teach or (has_weights and found.data.chat is not None):
         say(_GOALS[found.teach].format(how="chosen" if choices.teach else "assumed"))
-    say(f"Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)")
+    say(_LENGTH.format(passes=passes))
     if isinstance(run.model, HuggingFaceSpec) and (
         warning := _warning(found, run.model, has_weights)
     ):
         say(f"Warning: {warning}")
+    if model is not None and not (has_weights or choices.own):
+        _warn_of_length(run, say)
     return text
+
+
+def create_corpus_run_file(corpus: Located, choices: Choices, say: Callable[[str], None]) -> str:
+    """Like `create_run_file`, for a Hugging Face model on a sharded corpus. Raises NodeError."""
+    _check_upload(choices)
+    try:
+        model, has_weights, limits = _open_model(choices)
+        assert model is not None
+        context = limits.text
+        if not (has_weights or choices.context):
+            context = min(limits.conversation, context_for(model.parameters))
+        data = shards_table(
+            *(corpus, model, say),
+            context=context,
+            held_out=choices.validation,
+            column=_data_options("", choices).column,
+            subset=choices.subset,
+        )
+    except DataError as error:
+        raise ConfigError(str(error)) from error
+    except OSError as error:
+        raise ConfigError(
+            f"cannot read a sample: {error.strerror or error}",
+            "point TMPDIR at a directory with room for a shard and its text",
+        ) from error
+    amount = _Amount(
+        context=context,
+        sequences=data.training_tokens // context,
+        tokens=data.training_tokens,
+        validation_sequences=data.held_out_sequences,
+    )
+    text = _write_tuned(amount, _without_defaults(data), model, has_weights, choices, say)
+    run = run_from_plain(tomllib.loads(text), source="the new run")
+    if choices.upload:
+        text = with_method(
+            text, run, choices.upload, cores=cores_available(), sample_tokens=context, say=say
+        )
+    say(_LENGTH.format(passes=run.training.steps * run.training.batch / amount.sequences))
+    if not has_weights:
+        _warn_of_length(run, say)
+    return text
+
+
+def _check_upload(choices: Choices) -> None:
+    if choices.upload and (choices.stages or choices.own):
+        raise ConfigError(
+            "an upload bandwidth chooses a method only without pipelines and own data"
+        )
+
+
+def _warn_of_length(run: RunSpec, say: Callable[[str], None]) -> None:
+    for warning in length_warnings(run, cores_available()):
+        say(f"Warning: {warning}")
 
 
 def _passes_max(found: Survey, choices: Choices, has_weights: bool) -> int:
@@ -249,7 +328,7 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
 
 
 def _write_tuned(
-    found: Survey,
+    amount: _Amount,
     table: dict[str, Any],
     model: HuggingFaceSpec,
     has_weights: bool,
@@ -267,25 +346,38 @@ def _write_tuned(
     def described(rank: int, in_stages: bool) -> HuggingFaceSpec:
         spec, _ = describe(folder, tied=False if in_stages else None, rank=rank, files=2)
         is_narrow = rank and stored_dtype(weight_files(folder)) != "float32"
-        return dataclasses.replace(spec, context=found.context, base_bits=16 if is_narrow else 32)
+        return dataclasses.replace(spec, context=amount.context, base_bits=16 if is_narrow else 32)
 
     def write(setup: Setup, weights_sha256: str = "") -> str:
         spec = described(setup.rank, setup.stages > 0)
+        if amount.is_plain_text and not (has_weights or choices.own or choices.teach == "facts"):
+            return new_pretraining_run(
+                *(choices.name, table, spec),
+                cores=cores_available(),
+                stages=setup.stages,
+                sequences=amount.sequences,
+                tokens=amount.tokens,
+                validation_sequences=amount.validation_sequences,
+                length=choices.length,
+                optimizer_bits=setup.optimizer_bits or 32,
+                layers=setup.layers,
+                chosen=choices.overrides,
+            )
         return new_tuned_run(
             *(choices.name, table, ()),
             dataclasses.replace(spec, base_bits=setup.base_bits or spec.base_bits),
             has_weights=has_weights,
             cores=cores_available(),
             stages=setup.stages,
-            sequences=len(found.corpus.training),
-            tokens=found.data.training_tokens,
-            validation_sequences=len(found.corpus.validation),
+            sequences=amount.sequences,
+            tokens=amount.tokens,
+            validation_sequences=amount.validation_sequences,
             length=choices.length,
             optimizer_bits=setup.optimizer_bits or 32,
             layers=setup.layers,
             weights_sha256=weights_sha256,
             own=choices.own,
-            teach=found.teach,
+            teach=amount.teach,
             chosen=choices.overrides,
         )
 

@@ -87,6 +87,8 @@ class NodeConfig:
     """Serve the text to members even in a public run, which anyone may join."""
     fetch_max_mb: Annotated[int, Range(1, 1 << 30)] = 40_000
     """The limit on downloads of a run's model and text."""
+    shard_cache_mb: Annotated[int, Range(1, 1 << 30)] = 20_000
+    """The disk space for the shards of a corpus. For these, `fetch_max_mb` limits each download."""
     data_folders: Annotated[tuple[Annotated[str, Size(1, 4096)], ...], Size(0, 16)] = ()
     """Directories in which a run from peers may name its text. Elsewhere it could probe local files."""
     host: bool = True

@@ -23,7 +23,7 @@ from murmura.protocols import run as run_specs
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import InviteError, invite_from_text
-from murmura.protocols.run import RunSpec, TextSpec, run_from_canonical_bytes_untrusted
+from murmura.protocols.run import RunSpec, ShardsSpec, TextSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.errors import DataError, DataMismatchError
 from murmura.swarm.data.legacy.documents import read_documents
@@ -205,6 +205,8 @@ def refused_pattern(spec: RunSpec, node_options: NodeOptions) -> str | None:
     """
     pattern = getattr(spec.data, "pattern", None)
     if pattern is None or node_options.data or not node_options.train:
+        return None
+    if isinstance(spec.data, ShardsSpec):  # it names no path, and is fetched during training
         return None
     if not pattern and spec.has_own_data:
         return (

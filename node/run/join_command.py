@@ -12,7 +12,7 @@ from typing import Final
 from murmura.node.host.config import NodeConfig
 from murmura.node.run.file_places import TEXT, who_gets
 from murmura.node.run.membership import Membership
-from murmura.protocols.run import DocumentsSpec, ExamplesSpec, RunSpec
+from murmura.protocols.run import DocumentsSpec, ExamplesSpec, RunSpec, ShardsSpec
 from murmura.protocols.shown import shown
 from murmura.swarm.data.places import is_within
 
@@ -46,7 +46,7 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
             _OWN_DATA,
             f"your data stays on this machine: each member replaces {_OWN_DATA} with the path of its own",
         )
-    can_share = isinstance(run.data, DocumentsSpec)
+    can_share = isinstance(run.data, DocumentsSpec | ShardsSpec)
     if can_share and _is_served(membership, config):
         return JoinCommand(note=who_gets(private=private))
     word = _shell_word(place, has_subset=bool(getattr(run.data, "subset", ""))) or "PATH"
@@ -60,6 +60,8 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
 
 def _names_data(run: RunSpec) -> bool:
     """Every node has the standard library, but the pattern of `examples` is never sent."""
+    if isinstance(run.data, ShardsSpec):
+        return not run.data.hub
     pattern = getattr(run.data, "pattern", None)
     if pattern is None:
         return False

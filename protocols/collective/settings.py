@@ -155,7 +155,8 @@ class CollectiveSpec:
                 "has running statistics, which are not averaged: a run of mode collective has none",
             )
         own = {name: f"collective.{key}" for name, key in self._features().items()}
-        kind = run.data.kind if run.data.kind in ("examples", "own", "script") else "unordered"
+        is_named = run.data.kind in ("examples", "shards", "own", "script")
+        kind = run.data.kind if is_named else "unordered"
         verified = {"verified": "security.verify"} if run.security.verify else {}
         refuse_excluded(own | verified | {kind: "data.kind"})
         self._check_limits(run)

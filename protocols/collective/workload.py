@@ -29,6 +29,10 @@ class Workload:
     def backlog(self) -> int:
         return sum(map(len, self._assigned))
 
+    @property
+    def assigned(self) -> tuple[range, ...]:
+        return tuple(self._assigned)
+
     def assign(self, positions: range) -> None:
         if positions:
             self._assigned.append(positions)

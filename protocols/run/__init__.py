@@ -14,6 +14,7 @@ from murmura.protocols.run.data import (
     ImagesSpec,
     OwnDataSpec,
     ScriptDataSpec,
+    ShardsSpec,
     TextSpec,
     TurnsSpec,
 )
@@ -65,6 +66,7 @@ __all__ = [
     "ScriptModelSpec",
     "SecuritySpec",
     "SgdSpec",
+    "ShardsSpec",
     "StartSpec",
     "TextSpec",
     "TrainingSpec",

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.schema import Natural, Range, Size
+from murmura.protocols.schema import Natural, Positive, Range, SchemaError, Size
 
 HeldOut: TypeAlias = Annotated[float, Range(0.001, 0.5)]
 Sha256: TypeAlias = Annotated[str, Size(64, 64)]
@@ -144,6 +145,52 @@ class ExamplesSpec(DocumentsSpec):
     """Without it, the validation data is sampled from the dataset as a whole."""
 
 
+HUB_NAME: Final = re.compile(r"\w[\w.-]{0,95}/\w[\w.-]{0,95}", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShardsSpec:
+    """A corpus of Parquet or JSONL files, which nodes fetch as they train. `murmura new` writes it.
+
+    The hash covers the list of the shards' names, sizes and hashes.
+    """
+
+    LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "shard_list")
+
+    kind: Literal["shards"]
+    sha256: Sha256
+    pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
+    """Where this machine has some or all of the shards. Not hashed, and never sent."""
+    shard_list: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
+    """The list's path on this machine. Without it, a node fetches or rebuilds the list."""
+    hub: Annotated[str, Size(0, 200)] = ""
+    """The Hugging Face Hub dataset that has the shards, as `owner/name`."""
+    revision: Annotated[str, Size(0, 40)] = ""
+    """Its commit."""
+    subset: _Column = ""
+    """The configuration that the shards belong to."""
+    column: Annotated[str, Size(1, 256)] = "text"
+    """The column with the documents."""
+    tokens_per_mb: Annotated[
+        dict[Annotated[str, Size(1, 16)], Annotated[int, Range(1, 1 << 32)]], Size(1, 16)
+    ]
+    """Allotted to a shard, by format. Further tokens are left out of a pass; fewer shorten its rows."""
+    training_tokens: Positive
+    """Tokens in one pass, used to convert `training.passes` to steps."""
+    held_out_sequences: Annotated[int, Range(1, 1 << 14)] = 64
+    """Sequences for validation, which are never trained on."""
+    mix: Annotated[int, Range(1, 256)] = 4
+    """Shards that are shuffled together. Every node caches this many."""
+    tokens_sha256: Annotated[str, Size(0, 64)] = ""
+    """Hash of a tokenized sample. A node whose libraries tokenize differently does not train."""
+
+    def __post_init__(self) -> None:
+        if self.hub and not HUB_NAME.fullmatch(self.hub):
+            raise SchemaError("hub", "must be a dataset's name, as in owner/name")
+        if self.hub and not re.fullmatch("[0-9a-f]{40}", self.revision):
+            raise SchemaError("revision", "must be a commit of 40 hex digits")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalFiles:
     """Where a member's own data is and how it is read, with the keys of `ExamplesSpec`."""
@@ -226,4 +273,5 @@ DataSpec: TypeAlias = (
     | DigitsSpec
     | ScriptDataSpec
     | OwnDataSpec
+    | ShardsSpec
 )

@@ -14,6 +14,7 @@ _CANNOT: Final = {
     "documents": {*_OF_SAMPLES, "script"},
     "examples": {*_OF_SAMPLES, "script"},
     "own": {*_OF_SAMPLES, "script"},
+    "shards": {*_OF_SAMPLES, "script"},
     "chats": {*_OF_SAMPLES, "byte-transformer", "script"},
     "images": {*_OF_TEXT, "script"},
     "digits": {*_OF_TEXT, "script"},

@@ -13,7 +13,7 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
-from murmura.protocols.run.data import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec
+from murmura.protocols.run.data import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec, ShardsSpec
 from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
@@ -108,6 +108,8 @@ class RunSpec(_Common):
             raise SchemaError("model.kind", "must be 'huggingface' to learn from conversations")
         if self.has_own_data:
             self._check_own_data()
+        if isinstance(self.data, ShardsSpec):
+            self._check_shards()
         if self.teaches_facts and not self.has_examples:
             raise SchemaError(
                 "training.teach", "facts need a Hugging Face model and data from `murmura new`"
@@ -127,6 +129,16 @@ class RunSpec(_Common):
                 " tokens or activations to other members",
             )
 
+    def _check_shards(self) -> None:
+        if not isinstance(self.model, HuggingFaceSpec):
+            raise SchemaError("model.kind", "must be 'huggingface' to learn from shards")
+        if self.mode != "pipeline" and not getattr(self.table, "recipe", ""):
+            raise SchemaError(
+                "data.kind", "shards need a pipeline, or a collective run with collective.recipe"
+            )
+        if self.teaches_facts:
+            raise SchemaError("training.teach", "facts cannot be taught from shards")
+
     def _check_start(self, start: StartSpec) -> None:
         if not getattr(self.table, "CAN_START", False):
             raise SchemaError(
@@ -145,8 +157,8 @@ class RunSpec(_Common):
 
     @property
     def has_examples(self) -> bool:
-        """Whether rows of a batch are whole examples, rather than windows of one token stream."""
-        is_dataset = isinstance(self.data, ExamplesSpec | OwnDataSpec)
+        """Whether rows of a batch are examples of any length, rather than windows of one token stream."""
+        is_dataset = isinstance(self.data, ExamplesSpec | OwnDataSpec | ShardsSpec)
         return is_dataset and isinstance(self.model, HuggingFaceSpec)
 
     @property
@@ -256,17 +268,25 @@ def run_from_plain(data: Any) -> RunSpec:
     return RunSpec(**values, table=table)
 
 
+def pass_size(data: DataSpec, model: ModelSpec) -> tuple[float, int]:
+    """Return the sequences and the tokens in one pass over the data; 0 if the run does not say."""
+    if isinstance(data, ShardsSpec):
+        return data.training_tokens / getattr(model, "context", 1), data.training_tokens
+    if isinstance(data, ExamplesSpec):
+        return data.training_sequences, data.training_tokens
+    return 0, 0
+
+
 def _with_steps(run: _Common, stated: int | None) -> TrainingSpec:
     """Convert a length in tokens or passes to steps. The canonical form states both."""
     training, data = run.training, run.data
     key = "training.tokens" if training.tokens else "training.passes"
     if isinstance(data, OwnDataSpec):
         raise SchemaError(key, "members' own data differs in size: give the length as steps")
-    if not (isinstance(data, ExamplesSpec) and data.training_sequences and data.training_tokens):
+    pass_sequences, pass_tokens = pass_size(data, run.model)
+    if not (pass_sequences and pass_tokens):
         raise SchemaError(key, "needs the [data] table that `murmura new` writes")
-    sequences = training.passes * data.training_sequences or (
-        training.tokens * data.training_sequences / data.training_tokens
-    )
+    sequences = training.passes * pass_sequences or training.tokens * pass_sequences / pass_tokens
     steps = max(1, min(1 << 62, math.ceil(sequences / training.batch)))
     if (training.tokens and training.passes) or stated not in (None, steps):
         raise SchemaError(key, "give the length once: as steps, tokens or passes")

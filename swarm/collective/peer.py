@@ -126,6 +126,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     # --- 1. local steps ---
 
     async def _train(self, wanted: events.TrainStep) -> None:
+        await self.workload.await_data(wanted)
         started_s = trio.current_time()
         trained = await self._run_batch(functools.partial(self.workload.train, wanted))
         ended_s = trio.current_time()
@@ -216,7 +217,8 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         fragment, record = wanted.fragment, self._rounds[wanted.fragment]
         mean, record.mean, record.proposal = record.mean, None, None
         assert mean is not None
-        wins = await self.defence.spot_check(wanted.check, mean.vector) if wanted.check else ()
+        check = wanted.check and await self.workload.feasible(wanted.check)
+        wins = await self.defence.spot_check(check, mean.vector) if check else ()
         members = tuple(map(member_name, mean.weights))
         before = self.replica.histories[fragment]
         history = History(wanted.version, wanted.hashes, members, wanted.plan)

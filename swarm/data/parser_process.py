@@ -26,6 +26,7 @@ from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.formats import opened
 from murmura.swarm.data.parsers import READERS
 from murmura.swarm.data.row_parsers import ROW_READERS
+from murmura.swarm.data.shards.readers import SHARD_READERS
 
 MEMORY_MAX: Final = 1 << 30
 """Bytes. The largest real documents need a few hundred megabytes."""
@@ -151,7 +152,7 @@ def main() -> None:
 
 def _answer(answers: BinaryIO, path: Path, form: str, encoding: str, column: str) -> None:
     with opened(path) as file:
-        for text in (READERS | ROW_READERS)[form](file, encoding, column):
+        for text in (READERS | ROW_READERS | SHARD_READERS)[form](file, encoding, column):
             if text:
                 _write(answers, _TEXT, text)
     _write(answers, _END, "")

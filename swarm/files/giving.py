@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,11 +27,16 @@ class _Given:
 
 
 class GivenFiles:
-    """Handles the `files` service. Only explicitly offered files are served."""
+    """Handles the `files` service. Only files that were offered, or that `copies_of` names, are served."""
 
     def __init__(self) -> None:
         self._files: dict[str, _Given] = {}
         self.bytes_given = 0
+        self.copies_of: Callable[[str], Iterable[Path]] = lambda sha256: ()
+        """Returns where a file may be that is only hashed when a member asks for it."""
+        self._hashing = trio.Lock()
+        self._damaged: dict[Path, int] = {}
+        """The modification time at which each had the wrong hash."""
 
     def __len__(self) -> int:
         return len(self._files)
@@ -45,8 +52,21 @@ class GivenFiles:
         """Serve whichever chunks of a file are present at request time."""
         self._files[manifest.part] = _Given(path, manifest, is_sparse=True)
 
+    async def _offer_copy(self, sha256: str) -> None:
+        for path in self.copies_of(sha256):
+            async with self._hashing:
+                if (given := self._files.get(sha256)) and await trio.Path(given.path).exists():
+                    return
+                self._files.pop(sha256, None)
+                with suppress(OSError):
+                    changed = (await trio.Path(path).stat()).st_mtime_ns
+                    if self._damaged.get(path) != changed and not await self.offer(path, sha256):
+                        self._damaged[path] = changed
+
     async def answer(self, incoming: Incoming) -> Answer:
         call = decode_untrusted(StateCall, incoming.message)
+        if call.chunk is None:
+            await self._offer_copy(call.part)
         given = self._files.get(call.part)
         if given is None:
             raise Refusal("not-here", "this node does not serve that file")

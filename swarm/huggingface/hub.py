@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,7 @@ from murmura.swarm.huggingface.folder import (
 )
 
 _NAME: Final = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
+_RUN_FILES: Final = (*FILES, *TOKENIZER_EXTRAS, "model*.safetensors")
 
 
 def is_hub_name(place: str) -> bool:
@@ -31,19 +33,15 @@ def is_hub_name(place: str) -> bool:
 
 
 @needs_extra()
-def download(name: str) -> Path:
+def download(name: str, *, patterns: Sequence[str] = _RUN_FILES) -> Path:
     """Return a model's directory, downloading it unless it is in the Hub cache. Raises DataError.
 
-    Fetches only the files that a run reads. Tokens and mirrors come from the Hub's own settings.
+    By default, fetches the files that a run reads. Tokens and mirrors come from the Hub's own settings.
     """
     from huggingface_hub import snapshot_download
 
     try:
-        return Path(
-            snapshot_download(
-                name, allow_patterns=[*FILES, *TOKENIZER_EXTRAS, "model*.safetensors"]
-            )
-        )
+        return Path(snapshot_download(name, allow_patterns=list(patterns)))
     except Exception as error:  # raised by several libraries and the network
         if cached := find_fetched(name):  # it may lack the optional files
             return cached

@@ -30,6 +30,7 @@ from murmura.protocols.run import (
     ImagesSpec,
     OwnDataSpec,
     RunSpec,
+    ShardsSpec,
     TextSpec,
 )
 from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
@@ -44,6 +45,7 @@ from murmura.swarm.data.images import read_images
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
 from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
+from murmura.swarm.data.shards.text import ShardSampler
 from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
@@ -145,7 +147,7 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
       kept_in: a directory for caches that outlive a restart.
     """
     data = run.data
-    if isinstance(data, TextSpec | OwnDataSpec):
+    if isinstance(data, TextSpec | OwnDataSpec | ShardsSpec):
         return TextTask(run, open_text(run, path=path, kept_in=kept_in))
     if isinstance(data, DigitsSpec):
         images = read_digits()
@@ -323,8 +325,8 @@ class TextTask:
         return lambda index: self._batch_of(dataset.training_batch(index, 0))
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
-        """Return samples of the run's shuffled order. For the data kinds `examples` and `own`."""
-        assert isinstance(self._dataset, ExampleSampler | WindowSampler)
+        """Return samples of the run's shuffled order. Not for the older data kinds."""
+        assert isinstance(self._dataset, ExampleSampler | WindowSampler | ShardSampler)
         return self._batch_of(self._dataset.batch_at(positions))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec
+from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec, TextSpec
 from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
@@ -19,6 +19,7 @@ DatasetT = TypeVar("DatasetT", bound=Dataset)
 def dataset_of(text: bytes | memoryview, run: RunSpec, shape: type[DatasetT]) -> DatasetT:
     """Return the run's dataset over this text, with one microbatch per batch. Raises DataError."""
     pipeline = pipeline_of(run)
+    assert isinstance(pipeline.data, TextSpec)
     return shape(
         text,
         seed=run.seed,

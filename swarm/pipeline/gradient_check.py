@@ -168,7 +168,9 @@ class GradientCheck:
         rejection = None
         if not sketches.contributions:  # the sums must equal the local gradient
             rejection = await self._compute.run_own(sketches.mismatch, {})
-        elif self._shell.dataset is None or replay.hosted.version != replay.step - 1:
+        elif (
+            self._shell.dataset_at(replay.step) is None or replay.hosted.version != replay.step - 1
+        ):
             excessive = screening.excessive(observed, lenient=True)
             rejection = Rejection(excessive[0].peer, excessive[0].is_sum) if excessive else None
         elif peers := screening.to_recompute(

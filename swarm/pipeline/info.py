@@ -43,7 +43,7 @@ def check_data(run: RunSpec, path: str) -> str:
         from murmura.swarm.huggingface.cutting import check_cut
 
         check_cut(Path(run.model.folder))
-        unit = "tokens"
+        unit = "validation tokens" if run.data.kind == "shards" else "tokens"
     return f"{len(text.tokens)} {unit}, hash {sha256[:8]} matches the run"
 
 

@@ -44,6 +44,7 @@ from murmura.swarm.pipeline.journal import Journal
 from murmura.swarm.pipeline.merging import HistoryEndsError
 from murmura.swarm.pipeline.parts import part_name
 from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.pipeline.prefetch import Prefetch
 from murmura.swarm.pipeline.restarting import RestartOptions, read_disk
 from murmura.swarm.pipeline.services import (
     JOINED_MICROBATCHES,
@@ -477,7 +478,7 @@ class PipelineMode:
 
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the data and start training. Without data, this node still hosts its stage."""
-        node_options = self._context.options
+        node_options, feed = self._context.options, self._context.feed
         if not node_options.train:
             return
         load = functools.partial(
@@ -489,7 +490,9 @@ class PipelineMode:
         )
         try:
             # A pattern may match a whole file system, so a stopping node does not wait for the read.
-            text = await trio.to_thread.run_sync(load, abandon_on_cancel=True)
+            text = await (
+                feed.opened() if feed else trio.to_thread.run_sync(load, abandon_on_cancel=True)
+            )
             dataset = await trio.to_thread.run_sync(
                 microbatches_over, text, self._run, node_options.data, abandon_on_cancel=True
             )
@@ -500,8 +503,12 @@ class PipelineMode:
             return
         if isinstance(dataset, ExampleSampler):
             self._tokens_per_sample = dataset.mean_length
+        if feed is not None:
+            peer.shell.prefetch = Prefetch(feed, self._run)
         peer.train_on(dataset)
         async with trio.open_nursery() as nursery:
+            if peer.shell.prefetch is not None:
+                nursery.start_soon(peer.follow_data, peer.shell.prefetch)
             nursery.start_soon(self._samples.run, self._run, text, client)
             nursery.start_soon(
                 self._score.run, lambda: score_answers(self._run, text, client, self._run_s)

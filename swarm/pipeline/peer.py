@@ -104,6 +104,7 @@ from murmura.swarm.pipeline.hosted_stage import HostedStage
 from murmura.swarm.pipeline.last_record import LastRecord
 from murmura.swarm.pipeline.merging import HistoryEndsError, Merging
 from murmura.swarm.pipeline.pinned import PINNED_PREFIX
+from murmura.swarm.pipeline.prefetch import Prefetch
 from murmura.swarm.pipeline.probing import Prober
 from murmura.swarm.pipeline.progress import ProgressService
 from murmura.swarm.pipeline.reduction import Reduction
@@ -358,6 +359,17 @@ class PipelinePeer:
         """Start training. The trainer requests leases from now on."""
         self.shell.dataset = dataset
         self.trainer.paused = False
+
+    async def follow_data(self, prefetch: Prefetch) -> None:
+        """Prepare the coming steps' data, and take no leases while that of the next one is missing."""
+        while True:
+            record, moved_on = self.ledger.record, self._moved_on
+            if record is not None and not prefetch.advance(record.step + 1):
+                self.trainer.paused = True
+                await prefetch.ready_soon(record.step + 1)
+            else:
+                self.trainer.paused = self.draining
+                await moved_on.wait()
 
     def drain(self) -> None:
         """Accept no new work, and leave as soon as a record releases this node. `hooks.left` is then called."""
@@ -742,7 +754,7 @@ class PipelinePeer:
             ledger=lambda: self.ledger,
             changed=lambda broken: self.feed(TallyChanged(trio.current_time(), broken)),
             refuses_work=self._refuses_work,
-            text=lambda: self.shell.dataset,
+            text=lambda step: self.shell.dataset_at(step),
             work=self.progress.work,
         )
 

@@ -73,7 +73,7 @@ class StageHost(TallyHost):
       direct_transfer: Exchanges tensors with adjacent stages.
       changed: Called when the tally has grown, or with True when the gradient has become unusable.
       refuses_work: Returns why the node currently accepts no work, or None.
-      text: The run's data, if this node has it.
+      text: Returns the run's data, if this node has that of a step.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class StageHost(TallyHost):
         ledger: Callable[[], Ledger],
         changed: Callable[[bool], None],
         refuses_work: Callable[[], str | None],
-        text: Callable[[], Sampler | None],
+        text: Callable[[int], Sampler | None],
         work: WorkInProgress | None = None,
     ) -> None:
         super().__init__(grants, ledger)
@@ -357,7 +357,7 @@ class StageHost(TallyHost):
 
     def _check_text_untrusted(self, call: WorkCall, what: Needed, tokens: WireTensor) -> None:
         """Check that the tokens to be counted are the run's own. Raises RemoteProtocolError only."""
-        text = self._text()
+        text = self._text(call.step)
         if text is None:
             return
         batch = text.training_batch(call.step - 1, call.microbatch)

@@ -64,6 +64,7 @@ from murmura.swarm.calls import (
 )
 from murmura.swarm.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.direct_transfer import EncodedTensor
+from murmura.swarm.pipeline.prefetch import Prefetch
 from murmura.swarm.pipeline.progress import while_progressing
 from murmura.swarm.pipeline.push_support import PushSupport
 from murmura.swarm.pipeline.shapes import as_sent, input_spec, output_spec
@@ -109,6 +110,8 @@ class TrainerShell:
     ) -> None:
         self.run = run
         self.dataset: Sampler | None = None
+        self.prefetch: Prefetch | None = None
+        """Set if the dataset is sharded, so that a step's batches may not be here yet."""
         self.diverged = False
         """A stage has reported divergence since the last step."""
         self._me = me
@@ -138,6 +141,10 @@ class TrainerShell:
             *(tensor for encoded in encoded_tensors for tensor in encoded),
         )
         return sum(tensor.data.nbytes for tensor in tensors)
+
+    def dataset_at(self, step: int) -> Sampler | None:
+        """Return the dataset, if this node can read the step's batches without waiting."""
+        return self.dataset if self.prefetch is None or self.prefetch.has(step) else None
 
     def perform(self, effect: Ask | CancelCall | ReleaseTensors, nursery: trio.Nursery) -> None:
         """Execute one effect: start a call, cancel one, or release tensors."""
@@ -252,6 +259,8 @@ class TrainerShell:
         return transfer_s(self.run) if deadline_s >= self.run.deadlines.ceiling_s else 0.0
 
     async def _ask_stage(self, ask: AskStage) -> CallAnswered:
+        if self.prefetch is not None:
+            await self.prefetch.ready(ask.step)
         lends = ask.count or ask.kind in ("forward", "evaluate") or self._is_direct
         needed = self._needed_for(ask)
         call = _work_call(ask, ask.grant if lends else None, self._length(ask))

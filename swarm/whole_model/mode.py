@@ -18,7 +18,7 @@ from murmura.protocols.divergence import HALTED
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.run import OwnDataSpec, TextSpec
+from murmura.protocols.run import OwnDataSpec, ShardsSpec, TextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
@@ -286,9 +286,13 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     async def _open_task(self) -> Task:
         """Raises DataError."""
         context, self._has_data = self._context, False
-        task = await trio.to_thread.run_sync(
-            lambda: open_task(self._run, path=context.options.data, kept_in=context.folder)
-        )
+        if context.feed is not None:
+            text = await context.feed.opened()
+            task: Task = await trio.to_thread.run_sync(TextTask, self._run, text)
+        else:
+            task = await trio.to_thread.run_sync(
+                lambda: open_task(self._run, path=context.options.data, kept_in=context.folder)
+            )
         self._has_data = True
         if self._run.has_own_data:
             self._data_report = await adopt_own_data(task, context)
@@ -296,7 +300,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _prepare_without_data(self, resources: Resources) -> None:
         """Open the model once the run is over. Never returns if the node has another problem."""
-        if self._has_data or not isinstance(self._run.data, TextSpec | OwnDataSpec):
+        if self._has_data or not isinstance(self._run.data, TextSpec | OwnDataSpec | ShardsSpec):
             await trio.sleep_forever()
         await self._context.ended()
         self._context.lifecycle.needs_state(self.name, "fetching the final model")

@@ -6,7 +6,7 @@ import hashlib
 import os
 import secrets
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -22,6 +22,9 @@ from murmura.node.cli.options import (
 from murmura.node.create.own_data import OwnData
 from murmura.protocols.ids import PeerID
 
+if TYPE_CHECKING:
+    from murmura.swarm.data.shards.survey import Located
+
 
 @click.command(cls=GroupedCommand)
 @click.argument("text")
@@ -34,6 +37,12 @@ from murmura.protocols.ids import PeerID
     help="Name of the run. [default: the file or directory name]",
 )
 @dataset_options
+@click.option(
+    "--shards/--no-shards",
+    default=None,
+    help="Let nodes fetch Parquet or JSONL text as they train, instead of all of it first."
+    " [default: with --size, or from 32 MB for a --model without weights]",
+)
 @click.option(
     "--teach",
     type=click.Choice(["facts", "skill"]),
@@ -82,7 +91,7 @@ from murmura.protocols.ids import PeerID
     "--batch",
     type=click.IntRange(1, 1 << 16),
     metavar="N",
-    help="Sequences per step: of all nodes together, or with --own-data of each. [default: 4 to 16]",
+    help="Sequences per step: of all nodes together, or with --own-data of each. [default: 4 to 16; more from scratch]",
 )
 @click.option(
     "--chat-template/--no-chat-template",
@@ -97,6 +106,17 @@ from murmura.protocols.ids import PeerID
     default="",
     metavar="MODEL",
     help="Model to fine-tune: a save_pretrained directory, a GGUF file or a Hugging Face Hub name.",
+)
+@click.option(
+    "--size",
+    type=LargeCount(),
+    metavar="N",
+    help="Pretrain a new Llama-style model with this many parameters, e.g. 150M. Requires --tokenizer.",
+)
+@click.option(
+    "--tokenizer",
+    metavar="NAME",
+    help="Tokenizer for --size: a save_pretrained directory or a Hugging Face Hub model.",
 )
 @click.option(
     "--stages",
@@ -183,17 +203,19 @@ def command(
     """Print a run file for TEXT: a file, directory, glob or Hugging Face Hub dataset.
 
     By default the run trains a new model, sized for the text and this machine. With --model it
-    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights. A report on
-    standard error lists the rows used, skipped and truncated, and shows one example.
+    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights. With --size it
+    pretrains a Llama on a corpus of any size. A report on standard error lists the rows used, skipped and truncated, and shows one example.
 
     Save the output with `murmura new letters/ > run.toml`, or use `murmura run letters/` to
     generate the run file and start training in one step.
     """
-    if (options["stages"] or lora) and not options["model"]:
+    _check_pretraining(options, lora)
+    has_model = options["model"] or options["size"]
+    if (options["stages"] or lora) and not has_model:
         raise click.UsageError(
             "--stages and --lora require --model; `murmura help run-file` shows how to write a pipeline for the built-in model"
         )
-    if (options["memory"] or options["optimizer_bits"]) and not options["model"]:
+    if (options["memory"] or options["optimizer_bits"]) and not has_model:
         raise click.UsageError("--memory and --optimizer-bits require --model")
     if options["teach"] == "facts" and not options["model"]:
         raise click.UsageError("--teach facts requires --model")
@@ -227,6 +249,25 @@ def command(
         raise click.UsageError(f"--{min(own)} requires --own-data")
     security = _security(owner, no_owner=no_owner, guests=guests)
     click.echo(run_file_for(text, rank=lora or 0, **given) + security, nl=False)
+
+
+def _check_pretraining(options: dict[str, Any], lora: int | None) -> None:
+    if bool(options["size"]) != bool(options["tokenizer"]):
+        raise click.UsageError("--size and --tokenizer require each other")
+    if options["size"] and (options["model"] or lora):
+        raise click.UsageError("--size creates a new model, so it excludes --model and --lora")
+    if options["shards"] and not (options["model"] or options["size"]):
+        raise click.UsageError("--shards requires --size or --model")
+    if options["shards"] and _needs_examples(options):
+        raise click.UsageError(
+            "--shards reads plain text that all members share, so it excludes --own-data, --teach"
+            " and the columns of conversations"
+        )
+
+
+def _needs_examples(options: dict[str, Any]) -> bool:
+    columns = (f"{role}_column" for role in ("prompt", "answer", "system", "messages"))
+    return any(options.get(key) for key in ("own", "own_data", "teach", *columns))
 
 
 def _security(owner: PeerID | None, *, no_owner: bool, guests: bool) -> str:
@@ -328,21 +369,58 @@ def data_on_disk(place: str, subset: str = "") -> str:
         raise ConfigError(str(error)) from error
 
 
-def run_file_for(place: str, *, name: str = "", model: str = "", **options: Any) -> str:
+def _corpus_at(
+    place: str, model: str, options: dict[str, Any], *, shards: bool | None, is_sized: bool
+) -> Located | None:
+    """Return the shards to train on, or None to read the data whole. Raises ConfigError."""
+    from murmura.node.create.corpus import LARGE_BYTES, find_corpus
+    from murmura.node.errors import ConfigError
+    from murmura.swarm.data.errors import DataError
+    from murmura.swarm.huggingface.folder import has_weights
+
+    try:
+        if shards is None and model and not _needs_examples(options):
+            folder = Path(model).expanduser()
+            if not folder.is_dir() or has_weights(folder, 2):
+                return None
+        elif not shards:
+            return None
+        subset, least = options.get("subset", ""), 0 if is_sized else LARGE_BYTES
+        return find_corpus(place, subset, required=bool(shards), bytes_min=least)
+    except DataError as error:
+        raise ConfigError(str(error)) from error
+
+
+def run_file_for(
+    place: str,
+    *,
+    name: str = "",
+    model: str = "",
+    size: int = 0,
+    tokenizer: str = "",
+    shards: bool | None = None,
+    **options: Any,
+) -> str:
     """Return the run file for the data at a place, and report on standard error. Raises ConfigError.
 
     Args:
       options: fields of `node.create.run_file.Choices`.
     """
     from murmura.node.create.byte_model import name_of
-    from murmura.node.create.run_file import Choices, create_run_file
+    from murmura.node.create.run_file import Choices, create_corpus_run_file, create_run_file
+    from murmura.node.create.sized_model import create_model
 
     if options.get("own"):  # members see the name, so it must not come from a path
         name = name or f"shared-{secrets.token_hex(3)}"
     name = name or name_of(str(Path(place).expanduser().absolute()))
+    if size:
+        shape = {key: options.get(key, 0) for key in ("context", "stages")}
+        model = str(create_model(size, tokenizer, **shape))
+    choices = Choices(name=name, model=model_on_disk(model), **options)
+    if corpus := _corpus_at(place, choices.model, options, shards=shards, is_sized=bool(size)):
+        return create_corpus_run_file(corpus, choices, _say)
     # The path is absolute because a service runs in another working directory.
     pattern = Path(data_on_disk(place, options.get("subset", ""))).expanduser().absolute()
-    choices = Choices(name=name, model=model_on_disk(model), **options)
     return create_run_file(str(pattern), choices, _say)
 
 

@@ -39,6 +39,7 @@ _SETTINGS = {
         ),
         "share_text": ("", "Send the training text to peers even if the run is public."),
         "fetch_max_mb": ("MB", "Download limit for the run's model and text."),
+        "shard_cache_mb": ("MB", "Disk space for the shards of a corpus."),
         "data_folders": ("DIR", "Directory in which a run fetched from peers may read text."),
     },
     "Your own data (see `murmura help own-data`)": {

@@ -13,6 +13,7 @@ from murmura.protocols.collective.claims import Claim
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import BeginRound, CollectiveEvent, TrainStep
 from murmura.protocols.collective.plan import report_of
+from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
 from murmura.swarm.averaging.all_reduce import Averager
@@ -56,6 +57,13 @@ class Workload(ABC):
     @abstractmethod
     def accepted_samples(self, mean: Mean) -> dict[PeerID, float]:
         """Return the samples that each member of an applied round is credited with."""
+
+    async def await_data(self, wanted: TrainStep) -> None:  # noqa: B027 - optional
+        """Wait until `train` can read the step's samples."""
+
+    async def feasible(self, check: SpotCheck) -> SpotCheck:
+        """Return the part of a spot check whose samples can be read."""
+        return check
 
     def stepped(self, trained: TrainedBatch, seconds: float) -> Trained:
         """Return the core's event for a step that took this long."""

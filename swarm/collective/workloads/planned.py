@@ -24,14 +24,16 @@ from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.planner import accepted_samples
 from murmura.protocols.collective.reserve import SampledCollective
 from murmura.protocols.collective.settings import budget_of
+from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.prefetch import Prefetch
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
-from murmura.swarm.mode import Progress
+from murmura.swarm.mode import Progress, RunContext
 
 
 class PlannedWorkload(Workload):
@@ -40,8 +42,9 @@ class PlannedWorkload(Workload):
     core: SampledCollective
     awaits_votes = drops_absent = True
 
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(self, context: RunContext, *arguments: Any) -> None:
+        super().__init__(context, *arguments)
+        self._prefetch = context.feed and Prefetch(context.feed, self.core, self._run)
         self._throughput = Throughput(self.core.budget.batch, self._run.training.evaluate_every)
         self._plan = self.core.plan
         """The plan before the latest event."""
@@ -132,10 +135,19 @@ class PlannedWorkload(Workload):
             self._group_evaluates = self._evaluates_between(before, plan)
         if not isinstance(event, Trained):
             self._averager.expect(core.gathering)
+            if self._prefetch:
+                self._prefetch.follow()
         if isinstance(event, MeanApplied) or core.standby_until:
             done = core.run_step * core.budget.batch if core.standby_until else plan.done
             self._throughput.advanced(event.now_s, done, len(plan.shares))
             self._was_shared |= self._is_shared
+
+    async def await_data(self, wanted: TrainStep) -> None:
+        if self._prefetch:
+            await self._prefetch.before(wanted)
+
+    async def feasible(self, check: SpotCheck) -> SpotCheck:
+        return await self._prefetch.narrowed(check) if self._prefetch else check
 
     def train(self, wanted: TrainStep) -> TrainedBatch:
         work, learner = wanted.work, self._replica.learner

@@ -78,6 +78,16 @@ class TokenEncoder:
             raise DataError("the data has conversations, but the run has no [data.chat] table")
         return [self._masked(rendered) for rendered in render(self._chat, example)]
 
+    def encode_stream(self, documents: Sequence[str]) -> list[int]:
+        """Tokenize in one batch. The first document may have begun earlier, and the last continues."""
+        between = [*(() if self._end is None else (self._end,)), *self.start]
+        first, *others = self._backend.encode(documents)
+        tokens = first.ids
+        for encoded in others:
+            tokens += between + encoded.ids
+        self._check(tokens)
+        return tokens
+
     def _masked(self, rendered: Rendered) -> array[int]:
         """Tokenize the text as a whole, and learn the tokens that overlap a learned span."""
         (encoding,) = self._backend.encode([rendered.text], offsets=True)

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import numpy as np
+from numpy.typing import NDArray
 
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.data.corpus.order import sample_at
@@ -16,7 +17,9 @@ from murmura.swarm.data.sequences import IGNORED, PADDING, Batching, TokenBatch
 if TYPE_CHECKING:
     from murmura.swarm.data.corpus.split import Corpus, Sequences
 
-_FILLER: Final = (~0, ~0)
+Row: TypeAlias = Sequence[int] | NDArray[np.int32]
+
+FILLER: Final = (~0, ~0)
 """Completes the last validation batch. It has no targets."""
 
 
@@ -35,35 +38,37 @@ class ExampleSampler:
         self._latest: tuple[int, Sequence[Sequence[int]], float] = (-1, (), 0.0)
         self._validation = corpus.validation[: batching.evaluation_samples]
         rows = -(-batching.evaluation_samples // batching.sequences) * batching.sequences
-        self._validation_mean = sum(_targets(corpus.read(row)) for row in self._validation) / rows
+        self._validation_mean = (
+            sum(count_targets(corpus.read(row)) for row in self._validation) / rows
+        )
 
     def training_batch(self, step: int, index: int) -> TokenBatch:
         cached_step, rows, mean = self._latest
         if cached_step != step:
             rows, mean = self._rows(self._batching.step_positions(step))
             self._latest = step, rows, mean
-        return _collate(rows[self._batching.microbatch(index)], mean)
+        return collate(rows[self._batching.microbatch(index)], mean)
 
     def batch_at(self, positions: Sequence[int]) -> TokenBatch:
         """Return the samples at these positions of the training order, as one whole step."""
-        return _collate(*self._rows(positions))
+        return collate(*self._rows(positions))
 
     def _rows(self, positions: Sequence[int]) -> tuple[Sequence[Sequence[int]], float]:
         training, seed = self._corpus.training, str(self._batching.seed)
         rows = [self._corpus.read(training[sample_at(at, len(training), seed)]) for at in positions]
-        return rows, sum(map(_targets, rows)) / len(rows)
+        return rows, sum(map(count_targets, rows)) / len(rows)
 
     def held_out_batch(self, index: int) -> TokenBatch:
         chosen = self._validation[self._batching.microbatch(index)]
-        filler = [_FILLER] * (self._batching.sequences - len(chosen))
-        return _collate([*map(self._corpus.read, chosen), *filler], self._validation_mean)
+        filler = [FILLER] * (self._batching.sequences - len(chosen))
+        return collate([*map(self._corpus.read, chosen), *filler], self._validation_mean)
 
 
-def _targets(row: Sequence[int]) -> int:
+def count_targets(row: Row) -> int:
     return int(np.count_nonzero(np.asarray(row[1:]) >= 0))
 
 
-def _collate(rows: Sequence[Sequence[int]], mean_targets: float) -> TokenBatch:
+def collate(rows: Sequence[Row], mean_targets: float) -> TokenBatch:
     shape = len(rows), max(map(len, rows), default=0)
     inputs, targets = np.full(shape, PADDING, np.int32), np.full(shape, IGNORED, np.int32)
     for index, row in enumerate(rows):

@@ -10,7 +10,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec, ShardsSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.architecture import Architecture
 from murmura.swarm.export.gguf.vocabulary import add_special_tokens, add_vocabulary
@@ -92,7 +92,7 @@ def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
         writer.add_base_model_name(0, base)
     architecture.add_to(writer)
     # As in training: the older kinds of data use tokenizer.json without the library's changes.
-    is_current = isinstance(run.data, ExamplesSpec | OwnDataSpec)
+    is_current = isinstance(run.data, ExamplesSpec | OwnDataSpec | ShardsSpec)
     backend = tokenizer.backend_tokenizer if is_current else open_tokenizer(source)
     add_vocabulary(writer, backend, config.vocab_size)
     stops = (*answer_ends(tokenizer, chat), *end_tokens(source))

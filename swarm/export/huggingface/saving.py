@@ -11,7 +11,14 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, TurnsSpec
+from murmura.protocols.run import (
+    DataSpec,
+    ExamplesSpec,
+    HuggingFaceSpec,
+    OwnDataSpec,
+    ShardsSpec,
+    TurnsSpec,
+)
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode
 from murmura.swarm.data.errors import DataError
@@ -124,7 +131,7 @@ def save_folder(
 
 def default_dtype(model: HuggingFaceSpec, data: DataSpec | None) -> str:
     """Return the type in which a whole model is exported. Raises DataError."""
-    if not isinstance(data, ExamplesSpec | OwnDataSpec):
+    if not isinstance(data, ExamplesSpec | OwnDataSpec | ShardsSpec):
         return "float32"
     return stored_dtype(weight_files(Path(model.folder), model.files, partial=True))
 
@@ -136,7 +143,7 @@ def trained_format(
     template = ""
     if isinstance(chat, TurnsSpec) and not has_template(source):
         template = template_of(chat)
-    if chat is None and not isinstance(data, ExamplesSpec | OwnDataSpec):
+    if chat is None and not isinstance(data, ExamplesSpec | OwnDataSpec | ShardsSpec):
         return {}, template
     tokenizer = load_tokenizer(source)
     if isinstance(chat, ChatFormat) and chat.template != "model":

@@ -15,6 +15,7 @@ import torch
 from murmura.node.demo.comparison_process import tell
 from murmura.node.run.file import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run import TextSpec
 from murmura.swarm.data.legacy.sampler import Dataset
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import TokenBatch
@@ -44,7 +45,8 @@ def main(run_file: Path, model_file: Path) -> None:
     """Print progress and the comparison."""
     torch.set_num_threads(len(os.sched_getaffinity(0)))
     run = read_run_file(run_file)
-    dataset = dataset_of(read_run_text(pipeline_of(run).data).data, run, WitnessedDataset)
+    assert isinstance(run.data, TextSpec)
+    dataset = dataset_of(read_run_text(run.data).data, run, WitnessedDataset)
     reference = train_reference(
         run, dataset, on_step=lambda step, loss: tell({"step": step, "loss": loss})
     )

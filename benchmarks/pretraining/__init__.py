@@ -1,0 +1,1 @@
+"""Pretraining on a sharded corpus: start-up, downloads, the data order and the recipe."""

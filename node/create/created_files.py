@@ -1,0 +1,30 @@
+"""Files that `murmura new` creates beside a run file, in the state directory."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from murmura.node.host.config import load, settings_pinned
+from murmura.node.host.files import write_atomically
+from murmura.node.host.node_user import node_user
+from murmura.node.host.paths import make_private_dir
+
+
+def store_created(files: Mapping[str, bytes]) -> Path:
+    """Write files to a directory that is named after their content, and return it. Raises NodeError."""
+    state_dir = load({}).paths.state_dir
+    if os.geteuid() == 0 and (user := node_user(state_dir)):
+        with settings_pinned(None), user.acting():
+            return store_created(files)
+    digest = hashlib.sha256()
+    for name, content in sorted(files.items()):
+        digest.update(name.encode() + hashlib.sha256(content).digest())
+    folder = state_dir.absolute() / "created" / digest.hexdigest()[:16]
+    make_private_dir(state_dir)
+    make_private_dir(folder)
+    for name, content in files.items():
+        write_atomically(folder / name, content)
+    return folder

@@ -1,0 +1,53 @@
+"""The shards in a directory on this machine."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import os
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from murmura.protocols.run.files import NamedFile
+from murmura.protocols.run.shard_list import distinct
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.card import CARD
+from murmura.swarm.data.places import files_of, taken_literally
+from murmura.swarm.data.shards.selection import training_shards
+
+_THREADS_MAX: Final = 8
+
+
+def shard_paths(place: str, subset: str) -> dict[str, Path]:
+    """Return the training shards of a file, directory or glob by name. Raises DataError, OSError."""
+    paths = {name or path.name: path for name, path in files_of(taken_literally(place))}
+    sizes = {name: path.stat().st_size for name, path in paths.items()}
+    return {name: paths[name] for name in training_shards(sizes, paths.get(CARD), subset)}
+
+
+def hashed(paths: Mapping[str, Path]) -> tuple[NamedFile, ...]:
+    """Read all of the files, at about 1 s per GB and core. Raises DataError."""
+
+    def named(name: str) -> NamedFile:
+        return NamedFile(name, paths[name].stat().st_size, sha256_of(paths[name]))
+
+    try:
+        with ThreadPoolExecutor(min(_THREADS_MAX, os.cpu_count() or 1)) as pool:
+            return distinct(pool.map(named, paths))
+    except OSError as error:
+        raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
+
+
+def root_of(place: str) -> Path:
+    """Return the directory to which the names of `shard_paths` are relative."""
+    path = Path(place).expanduser()
+    if path.exists():
+        return path if path.is_dir() else path.parent
+    return Path(*itertools.takewhile(lambda part: not set(part) & set("*?["), path.parts))
+
+
+def sha256_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()

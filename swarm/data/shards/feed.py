@@ -1,0 +1,273 @@
+"""Fetches shards and tokenizes blocks in the background, ahead of the positions that a node trains.
+
+A failure is reported and retried for as long as it lasts. No position is ever replaced by another.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from pathlib import Path
+from typing import Any, Final, TypeAlias, TypeVar
+
+import trio
+
+from murmura.protocols.run.files import NamedFile
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.shards.cache import CacheFullError
+from murmura.swarm.data.shards.lookahead import Download, downloads, expected_blocks
+from murmura.swarm.data.shards.opening import Opening
+from murmura.swarm.data.shards.order import Block
+from murmura.swarm.data.shards.store import UnavailableError
+from murmura.swarm.data.shards.text import ShardedText
+
+log = logging.getLogger(__name__)
+
+_RETRY_S: Final = 2.0
+_RETRY_MAX_S: Final = 60.0
+_SPOT_PAIRS_MAX: Final = 8
+"""Each may need two further blocks."""
+_LEFT_OUT_SHARE: Final = 0.15
+_LEFT_OUT_TOKENS: Final = 1 << 20
+"""The operator is warned beyond both of these."""
+
+FromMembers: TypeAlias = Callable[[NamedFile, Path], Awaitable[None]]
+"""Downloads a shard to a path. Raises DataError."""
+T = TypeVar("T")
+
+
+class Feed:
+    """One node's supply of rows. All methods are for the event loop."""
+
+    def __init__(self) -> None:
+        self._text: ShardedText | None = None
+        self._failure: DataError | None = None
+        self._needed: list[Block] = []
+        self._awaited: list[list[Block]] = []
+        self._expected: list[Block] = []
+        self._end = 0
+        self._served: Sequence[int] = ()
+        """The positions that were last made ready, whose blocks are `_needed`."""
+        self._changed = trio.Event()
+        self._problems: dict[str, str] = {}
+        self._waited_s = 0.0
+
+    # --- for a mode ---
+
+    async def opened(self) -> ShardedText:
+        """Wait for the shard list and the validation rows. Raises DataError after `give_up`."""
+        while self._text is None:
+            if self._failure is not None:
+                raise self._failure
+            await self._changed.wait()
+        return self._text
+
+    def expect(self, positions: Sequence[range], *, end: int) -> None:
+        """Prepare these positions in this order, in place of earlier ones. The run stops near `end`."""
+        if self._text is not None:
+            blocks = expected_blocks(self._text.order, positions, eager=bool(self._served))
+            self._end = end if self._served else 0
+            if blocks != self._expected:
+                self._expected = blocks
+                self._want()
+
+    def has(self, positions: Sequence[int]) -> bool:
+        """Tell whether these positions can be read without blocking."""
+        text = self._text
+        if text is None:
+            return False
+        return positions == self._served or all(
+            text.order.locate(at)[0] in text for at in positions
+        )
+
+    async def ready(self, positions: Sequence[int]) -> None:
+        """Wait until these positions can be read without blocking. They stay so until another call returns."""
+        text, began_s = await self.opened(), trio.current_time()
+        if positions == self._served:
+            return
+        blocks = list(dict.fromkeys(text.order.locate(at)[0] for at in positions))
+        self._awaited.append(blocks)
+        self._want()
+        try:
+            while not all(block in text for block in blocks):
+                await self._changed.wait()
+        finally:
+            self._awaited.remove(blocks)
+            if self._served and not self._awaited:
+                self._waited_s += trio.current_time() - began_s
+        self._needed, self._served = blocks, positions
+        self._want()
+
+    async def at_hand(self, pairs: Sequence[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
+        """Prepare the first pairs of positions that need no download, and return them."""
+        text, found = await self.opened(), []
+        for pair in pairs:
+            blocks = [text.order.locate(position)[0] for position in pair]
+            if all(block in text or text.store.has(block.shard) for block in blocks):
+                try:
+                    await in_thread(text.rows, pair)
+                except DataError:
+                    break
+                found.append(pair)
+            if len(found) == _SPOT_PAIRS_MAX:
+                break
+        return tuple(found)
+
+    # --- for the status ---
+
+    @property
+    def is_open(self) -> bool:
+        return self._text is not None
+
+    @property
+    def problems(self) -> tuple[str, ...]:
+        return tuple(self._problems.values())
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a step is waiting for a shard."""
+        text, blocks = self._text, itertools.chain(*self._awaited)
+        return text is not None and not all(b in text or text.store.has(b.shard) for b in blocks)
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        text = self._text
+        if not text or text.tokens_left_out < max(
+            _LEFT_OUT_TOKENS, _LEFT_OUT_SHARE * text.tokens_read
+        ):
+            return ()
+        share = text.tokens_left_out / text.tokens_read
+        return (
+            f"the shards have more tokens than data.tokens_per_mb allows for, so {share:.0%} of"
+            " those read here were left out of their pass",
+        )
+
+    def detail(self) -> dict[str, Any]:
+        if (text := self._text) is None:
+            return {}
+        return {
+            "count": len(text.store.shards),
+            "downloaded_bytes": text.store.downloaded_bytes,
+            "cache_bytes": text.store.cache.byte_count,
+            "tokens_read": text.tokens_read,
+            "tokens_left_out": text.tokens_left_out,
+            "rows_without_text": text.store.unusable_rows,
+            "wait_seconds": round(self._waited_s, 3),
+        }
+
+    # --- for the node ---
+
+    async def run(self, opening: Opening, from_members: FromMembers) -> None:
+        """Work until cancelled."""
+        text, self._failure = opening.text, None
+        try:
+            while opening.missing:
+                shard = opening.missing[0].shard
+                await self.retrying("shard", lambda: _fetch(text, shard, (), from_members))  # noqa: B023
+                await self.retrying("tokens", lambda: in_thread(opening.advance))
+            self._text, self._served = text, ()
+            self._notify()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._tokenize, text)
+                await self._download(text, from_members)
+        finally:
+            text.store.stop()
+
+    def give_up(self) -> None:
+        """Let `opened` fail with the current problem."""
+        self._failure = DataError("; ".join(self.problems))
+        self._problems.clear()
+        self._notify()
+
+    async def retrying(self, topic: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat an attempt until it raises no DataError, which is a problem meanwhile."""
+        pause_s = _RETRY_S
+        while True:
+            try:
+                result = await attempt()
+            except DataError as error:
+                if self._problems.get(topic) != str(error):
+                    log.warning("data unavailable, retrying: %s", error)
+                self._problems[topic] = str(error)
+            else:
+                self._problems.pop(topic, None)
+                return result
+            await trio.sleep(pause_s)
+            pause_s = min(_RETRY_MAX_S, 1.5 * pause_s)
+
+    @property
+    def _wanted(self) -> list[Block]:
+        return [*itertools.chain(*self._awaited), *self._needed, *self._expected]
+
+    def _want(self) -> None:
+        assert self._text is not None
+        self._text.wanted = frozenset(self._wanted)
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def _tokenize(self, text: ShardedText) -> None:
+        async def load_next() -> bool:
+            for block in self._wanted:
+                if block not in text and text.store.has(block.shard):
+                    await in_thread(text.load, block)
+                    return True
+            return False
+
+        await self._keep_working("tokens", load_next)
+
+    async def _download(self, text: ShardedText, from_members: FromMembers) -> None:
+        postponed: frozenset[int] = frozenset()
+
+        def is_due(download: Download) -> bool:
+            is_postponed = download.is_early and postponed == frozenset(download.keep)
+            return not (text.store.has(download.shard) or is_postponed)
+
+        async def fetch_next() -> bool:
+            nonlocal postponed
+            every = downloads(text.order, self._wanted, text.__contains__, end=self._end)
+            if (download := next(filter(is_due, every), None)) is None:
+                return False
+            try:
+                await _fetch(text, download.shard, download.keep, from_members)
+            except CacheFullError:
+                if not download.is_early:
+                    raise
+                postponed = frozenset(download.keep)
+            return True
+
+        await self._keep_working("shard", fetch_next)
+
+    async def _keep_working(self, topic: str, work: Callable[[], Awaitable[bool]]) -> None:
+        """`work` chooses its task again on each attempt, and returns False if there is none."""
+        while True:
+            changed = self._changed
+            if await self.retrying(topic, work):
+                self._notify()
+            else:
+                await changed.wait()
+
+
+async def _fetch(
+    text: ShardedText, shard: int, keep: Collection[int], from_members: FromMembers
+) -> None:
+    """Members are asked last, because their upload bandwidth is needed for training."""
+    store = text.store
+    try:
+        await in_thread(store.fetch, shard, keep)
+    except UnavailableError as unavailable:
+        path = await in_thread(store.reserve, shard, keep)
+        try:
+            await from_members(store.shards[shard], path)
+        except DataError as error:
+            raise UnavailableError(f"{unavailable}; {error}") from error
+        store.downloaded_bytes += store.shards[shard].byte_count
+        await in_thread(store.fetch, shard, keep)
+
+
+async def in_thread(function: Callable[..., T], *arguments: object) -> T:
+    """A stopping node does not wait for a download or a parser."""
+    return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)

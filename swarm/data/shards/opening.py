@@ -1,0 +1,195 @@
+"""Open a run's corpus: its shard list, its tokenizer and its validation rows."""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import tempfile
+import weakref
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import numpy as np
+from safetensors import SafetensorError
+from safetensors.numpy import load_file, save
+
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.data import ShardsSpec
+from murmura.protocols.run.files import NamedFile, list_of
+from murmura.protocols.run.shard_list import SHARD_LIST_BYTES_MAX, shards_untrusted
+from murmura.swarm.data.corpus.encoding import TokenEncoder
+from murmura.swarm.data.errors import DATA_SETTING, DataError
+from murmura.swarm.data.shards.cache import Cache
+from murmura.swarm.data.shards.directory import hashed, root_of, shard_paths
+from murmura.swarm.data.shards.extraction import read_parts
+from murmura.swarm.data.shards.hub import HubDataset
+from murmura.swarm.data.shards.order import Order
+from murmura.swarm.data.shards.packing import Tokens
+from murmura.swarm.data.shards.readers import SEPARATOR
+from murmura.swarm.data.shards.store import Sources, Store
+from murmura.swarm.data.shards.text import ShardedText
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.state.files import replacing, write_all
+
+SHARD_LIST: Final = "shard-list"
+_CACHE: Final = "shards"
+_VALIDATION: Final = "validation.safetensors"
+"""These three are in a run's directory."""
+CACHE_BYTES: Final = 20 * 10**9
+_PROBE_BYTES: Final = 1 << 16
+
+
+def open_shards(run: RunSpec, place: str = "") -> ShardedText:
+    """Open a corpus without a node: from this machine or the Hub, with a temporary cache.
+
+    Raises DataError.
+    """
+    data = run.data
+    assert isinstance(data, ShardsSpec)
+    place, folder = place or data.pattern, Path(tempfile.mkdtemp(prefix="murmura-shards-"))
+    try:
+        sources = sources_of(data, place)
+        shards = stored_list(data, folder) or rebuilt_list(data, place, sources.hub)
+        opening = Opening(run, shards, sources, folder, cache_bytes=CACHE_BYTES)
+        opening.finish()
+    except BaseException:
+        shutil.rmtree(folder)
+        raise
+    weakref.finalize(opening.text, shutil.rmtree, folder, ignore_errors=True)
+    return opening.text
+
+
+def sources_of(
+    data: ShardsSpec, place: str, *, uses_token: bool = True, download_bytes_max: int = 1 << 62
+) -> Sources:
+    return Sources(
+        own=root_of(place) if place else None,
+        hub=HubDataset(data.hub, data.revision, uses_token) if data.hub else None,
+        download_bytes_max=download_bytes_max,
+    )
+
+
+def stored_list(data: ShardsSpec, folder: Path) -> tuple[NamedFile, ...]:
+    """Return the list from a run's directory or from `murmura new`, if any. Raises DataError."""
+    for path in (folder / SHARD_LIST, Path(data.shard_list).expanduser()):
+        with suppress(OSError), path.open("rb") as file:
+            raw = file.read(SHARD_LIST_BYTES_MAX)
+            if hashlib.sha256(raw).hexdigest() == data.sha256:
+                return _parsed(raw, data)
+    return ()
+
+
+def rebuilt_list(data: ShardsSpec, place: str, hub: HubDataset | None) -> tuple[NamedFile, ...]:
+    """Ask the Hub for the list, or else hash a whole copy. Raises DataError."""
+    if hub is None and not place:
+        raise DataError(f"this run's shards are not on this machine: point {DATA_SETTING} at them")
+    try:
+        shards = hub.shards(data.subset) if hub else hashed(shard_paths(place, data.subset))
+    except OSError as error:
+        raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
+    raw = list_of(shards)
+    if hashlib.sha256(raw).hexdigest() != data.sha256:
+        raise DataError(
+            f"the {len(shards):,} shards of {hub.name if hub else place} are not those of this run"
+        )
+    return _parsed(raw, data)
+
+
+def save_list(shards: tuple[NamedFile, ...], path: Path) -> None:
+    """Raises OSError."""
+    with replacing(path) as file:
+        write_all(file, list_of(shards))
+
+
+def _parsed(raw: bytes, data: ShardsSpec) -> tuple[NamedFile, ...]:
+    try:
+        return shards_untrusted(raw, data.sha256)
+    except RemoteProtocolError as error:
+        raise DataError(str(error)) from error
+
+
+def encode_documents(encoder: TokenEncoder, text: str) -> Tokens:
+    """Tokenize a stretch of a shard's text. Raises DataError."""
+    return np.array(encoder.encode_stream(text.split(SEPARATOR)), np.int32)
+
+
+def tokens_digest(encoder: TokenEncoder, text_path: Path) -> str:
+    """Return `data.tokens_sha256`, given the text of the first validation shard."""
+    start = read_parts(text_path, range(1), 1, bytes_max=_PROBE_BYTES)
+    return hashlib.sha256(encode_documents(encoder, start).astype("<i4").tobytes()).hexdigest()
+
+
+class Opening:
+    """A corpus that may still lack its validation rows, so that a caller can fetch their shards.
+
+    The constructor and methods block, and raise DataError.
+    """
+
+    def __init__(
+        self,
+        run: RunSpec,
+        shards: tuple[NamedFile, ...],
+        sources: Sources,
+        folder: Path,
+        *,
+        cache_bytes: int,
+    ) -> None:
+        from murmura.swarm.huggingface.opening import check_model  # loads torch
+
+        data, model = run.data, run.model
+        assert isinstance(data, ShardsSpec)
+        assert isinstance(model, HuggingFaceSpec)
+        self._data, self._path = data, folder / _VALIDATION
+        self._encoder = encoder = TokenEncoder(model, load_tokenizer(check_model(model)), None)
+        order = Order(shards, data, context=model.context, seed=run.seed)
+        try:
+            save_list(shards, folder / SHARD_LIST)
+            store = Store(shards, sources, Cache(folder / _CACHE, cache_bytes), column=data.column)
+        except OSError as error:
+            raise DataError(f"cannot store the run's shards: {error.strerror}") from error
+        self.text = ShardedText(
+            *(order, store, lambda text: encode_documents(encoder, text)),
+            context=model.context,
+            seed=run.seed,
+        )
+        with suppress(OSError, SafetensorError, KeyError):
+            stored = load_file(self._path)
+            self.text.validation = np.split(stored["tokens"], stored["ends"][:-1])
+        self._rows: list[Tokens] = []
+        self.missing = [] if self.text.validation else list(order.validation)
+        """The validation blocks that are not read yet."""
+
+    def advance(self) -> None:
+        """Read the next missing block."""
+        block, text = self.missing[0], self.text
+        rows = text.tokenize(block)
+        try:
+            if not self._rows:
+                self._check_tokenizer(text.store.text_path(block.shard))
+            if len(self.missing) == 1:
+                text.validation = [*self._rows, *rows]
+                self._save_validation()
+        except OSError as error:
+            raise DataError(f"cannot store the validation rows: {error.strerror}") from error
+        self._rows += rows
+        del self.missing[0]
+
+    def finish(self) -> None:
+        while self.missing:
+            self.advance()
+
+    def _check_tokenizer(self, text_path: Path) -> None:
+        if self._data.tokens_sha256 not in ("", tokens_digest(self._encoder, text_path)):
+            raise DataError(
+                "this machine tokenizes the data differently from the one that created the run:"
+                " install the same versions of transformers and tokenizers, or remove"
+                " data.tokens_sha256 if you edited the model"
+            )
+
+    def _save_validation(self) -> None:
+        rows = self.text.validation
+        ends = np.cumsum([len(row) for row in rows])
+        with replacing(self._path) as file:
+            write_all(file, save({"tokens": np.concatenate(rows), "ends": ends}))

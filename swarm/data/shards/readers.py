@@ -1,0 +1,79 @@
+"""Read the documents of a shard. Runs in `swarm.data.parser_process`.
+
+Each piece has whole documents, and `SEPARATOR` follows each. The last piece is `SEPARATOR` and the
+number of rows without text.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Callable, Iterator
+from typing import Any, BinaryIO, Final
+
+from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.parsers import missing_package
+
+SEPARATOR: Final = "\0"
+_PIECE_CHARACTERS: Final = 1 << 18
+_BATCH_ROWS: Final = 128
+_BUFFER_BYTES: Final = 1 << 20
+_ZSTD: Final = b"\x28\xb5\x2f\xfd"
+
+
+def read_parquet_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    arrow = _pyarrow()
+    try:
+        table = arrow.parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
+        if column not in (names := table.schema_arrow.names):
+            raise UnreadableError(f"has no column {column!r}, only {', '.join(names)[:200]!a}")
+        batches = table.iter_batches(_BATCH_ROWS, columns=[column], use_threads=False)
+        yield from _pieces((text for batch in batches for text in batch[0].to_pylist()), column)
+    except arrow.ArrowException as error:
+        raise UnreadableError(f"is damaged: {str(error)[:200]!a}") from error
+
+
+def read_jsonl_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
+    is_zstd = file.read(len(_ZSTD)) == _ZSTD
+    file.seek(0)
+    lines = io.BufferedReader(_pyarrow().CompressedInputStream(file, "zstd")) if is_zstd else file
+    yield from _pieces((_value(line, column) for line in lines if not line.isspace()), column)
+
+
+def _value(line: bytes, column: str) -> object:
+    try:
+        row = json.loads(line)
+    except (ValueError, RecursionError):
+        return None
+    return row.get(column) if isinstance(row, dict) else None
+
+
+def _pieces(values: Iterator[object], column: str) -> Iterator[str]:
+    documents, size, rows, unusable = [], 0, 0, 0
+    for value in values:
+        rows += 1
+        if not (text := value.replace(SEPARATOR, "") if isinstance(value, str) else ""):
+            unusable += 1
+            continue
+        documents.append(text + SEPARATOR)
+        if (size := size + len(text)) >= _PIECE_CHARACTERS:
+            yield "".join(documents)
+            documents, size = [], 0
+    if unusable == rows:
+        raise UnreadableError(f"has no text in the column {column!r}")
+    yield "".join(documents)
+    yield f"{SEPARATOR}{unusable}"
+
+
+def _pyarrow() -> Any:
+    try:
+        import pyarrow.parquet
+    except ImportError as error:
+        raise missing_package("pyarrow", "huggingface") from error
+    return pyarrow
+
+
+SHARD_READERS: Final[dict[str, Callable[[BinaryIO, str, str], Iterator[str]]]] = {
+    "parquet-shard": read_parquet_shard,
+    "jsonl-shard": read_jsonl_shard,
+}

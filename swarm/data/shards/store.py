@@ -1,0 +1,173 @@
+"""Gets a shard from this machine's copy or the Hub, verifies it, and caches its text."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from murmura.protocols.run.files import NamedFile
+from murmura.swarm.data.errors import DataError, UnreadableError
+from murmura.swarm.data.shards.cache import SHARD, TEXT, Cache
+from murmura.swarm.data.shards.directory import sha256_of
+from murmura.swarm.data.shards.extraction import extract
+from murmura.swarm.data.shards.hub import HubDataset
+from murmura.swarm.state.files import PARTIAL_SUFFIX
+
+log = logging.getLogger(__name__)
+
+_FROM_HUB: Final = ".hub"
+"""Suffix of an incomplete download from the Hub."""
+_WRITING: Final = threading.RLock()
+"""For all stores: a stopped one may still be writing in the directory that its successor opens."""
+
+
+class UnavailableError(DataError):
+    """No source has an intact copy of a shard. The message lists what each one lacks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sources:
+    own: Path | None = None
+    """The directory that this machine's operator has named."""
+    hub: HubDataset | None = None
+    download_bytes_max: int = 1 << 62
+    """Per shard."""
+
+
+class Store:
+    """Shards are given by their index. Methods block, unless they say otherwise."""
+
+    def __init__(
+        self, shards: Sequence[NamedFile], sources: Sources, cache: Cache, *, column: str
+    ) -> None:
+        self.shards, self.cache = shards, cache
+        self._sources, self._column = sources, column
+        self._by_hash = {shard.sha256: shard for shard in shards}
+        self._stopped = False
+        self.downloaded_bytes = 0
+        self.unusable_rows = 0
+
+    def stop(self) -> None:
+        """Make a fetch fail soon, without waiting for it."""
+        self._stopped = True
+
+    def text_path(self, shard: int) -> Path:
+        return self.cache.path(self.shards[shard].sha256, TEXT)
+
+    def has(self, shard: int) -> bool:
+        """Tell whether a shard's text is cached, without blocking."""
+        return self.text_path(shard) in self.cache
+
+    def copies_of(self, sha256: str) -> list[Path]:
+        """Return where a shard may be on this machine, without blocking."""
+        if (shard := self._by_hash.get(sha256)) is None:
+            return []
+        own = self._sources.own
+        return [self.cache.path(sha256, SHARD), *([own / shard.name] if own else [])]
+
+    def fetch(self, shard: int, keep: Collection[int]) -> Path:
+        """Return the path of a shard's text, keeping those of some others. Raises DataError."""
+        file, target = self.shards[shard], self.text_path(shard)
+        with self._writing(shard):
+            self.cache.record(target)
+            if target in self.cache:
+                return target
+            source = self._verified_copy(shard, keep)
+            kept = {source, *map(self.text_path, keep)}
+
+            def growing(size: int) -> None:
+                self._check_running()
+                self.cache.make_room(size, kept, written=size)
+
+            try:
+                unusable = extract(
+                    source, target, name=file.name, column=self._column, growing=growing
+                )
+            except UnreadableError as error:
+                raise DataError(f"the shard {file.name} {error}") from error
+        self.unusable_rows += unusable
+        if unusable:
+            log.warning("rows without text: shard=%s rows=%d", file.name, unusable)
+        log.info("shard ready: name=%s", file.name)
+        return target
+
+    def reserve(self, shard: int, keep: Collection[int]) -> Path:
+        """Return where a download belongs, with room for it. Raises DataError."""
+        file = self.shards[shard]
+        if file.byte_count > self._sources.download_bytes_max:
+            raise DataError(
+                f"the shard {file.name} has {file.byte_count / 1e6:,.0f} MB;"
+                " `murmura run --fetch-max-mb N` allows that"
+            )
+        with self._writing(shard):
+            self.cache.make_room(file.byte_count, set(map(self.text_path, keep)))
+        return self.cache.path(file.sha256, SHARD)
+
+    def _verified_copy(self, shard: int, keep: Collection[int]) -> Path:
+        file, problems = self.shards[shard], []
+        download, *own = self.copies_of(file.sha256)
+        if not _fault(download, file):
+            return download
+        download.unlink(missing_ok=True)
+        for path in own:
+            if not (fault := _fault(path, file)):
+                return path
+            problems.append(f"{path} {fault}")
+            if path.exists():
+                log.warning("own copy not used: %s", problems[-1])
+        if self._sources.hub is not None:
+            self.reserve(shard, keep)
+            try:
+                return self._download(self._sources.hub, file).replace(download)
+            except DataError as error:
+                problems.append(str(error))
+        raise UnavailableError(
+            f"the shard {file.name} is unavailable: {'; '.join(problems) or 'it is not on this machine'}"
+        )
+
+    def _download(self, hub: HubDataset, file: NamedFile) -> Path:
+        def progress(byte_count: int) -> None:
+            self.downloaded_bytes += byte_count
+            self._check_running()
+
+        path = self.cache.path(file.sha256, _FROM_HUB)
+        hub.download(file, path, progress)
+        if fault := _fault(path, file):
+            path.unlink()
+            raise DataError(f"the copy from the Hub {fault}")
+        return path
+
+    def _check_running(self) -> None:
+        if self._stopped:
+            raise DataError("the node is stopping")
+
+    @contextmanager
+    def _writing(self, shard: int) -> Iterator[None]:
+        """Keep the cache's account of a shard's files, which members' downloads change as well."""
+        file, suffixes = self.shards[shard], (_FROM_HUB, SHARD + PARTIAL_SUFFIX, SHARD, TEXT)
+        paths = [self.cache.path(file.sha256, suffix) for suffix in suffixes]
+        with _WRITING:
+            try:
+                try:
+                    self.cache.record(*paths)
+                    yield
+                finally:
+                    self.cache.record(*paths)
+            except OSError as error:
+                raise DataError(
+                    f"the shard {file.name} cannot be stored: {error.strerror or error}"
+                ) from error
+
+
+def _fault(path: Path, shard: NamedFile) -> str:
+    """Return what is wrong with a copy, or an empty string."""
+    try:
+        is_intact = path.stat().st_size == shard.byte_count and sha256_of(path) == shard.sha256
+    except OSError as error:
+        return f"cannot be read ({error.strerror})"
+    return "" if is_intact else "is damaged (its hash differs)"

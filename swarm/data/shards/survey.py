@@ -1,0 +1,159 @@
+"""Find a corpus, and estimate its size from a few shards."""
+
+from __future__ import annotations
+
+import math
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from murmura.protocols.run import ShardsSpec
+from murmura.protocols.run.data import HUB_NAME
+from murmura.protocols.run.files import NamedFile, digest_of, list_of
+from murmura.protocols.run.shard_list import SHARD_LIST_BYTES_MAX, format_of
+from murmura.swarm.data.corpus.encoding import TokenEncoder
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.shards.cache import Cache
+from murmura.swarm.data.shards.directory import hashed, root_of, shard_paths
+from murmura.swarm.data.shards.extraction import read_parts
+from murmura.swarm.data.shards.hub import HubDataset
+from murmura.swarm.data.shards.opening import encode_documents, tokens_digest
+from murmura.swarm.data.shards.order import first_shards, rows_of
+from murmura.swarm.data.shards.store import Sources, Store
+
+_SAMPLED_SHARDS: Final = 4
+_SAMPLED_BYTES: Final = 128 << 20
+"""Limits on the sample. It has one shard of each format in any case."""
+_PARTS: Final = 32
+_PART_BYTES: Final = 16 << 10
+"""What is tokenized of each sampled shard."""
+_FILL: Final = 0.97
+"""Slightly fewer rows are allotted than the estimate would fill, so that nearly all are full."""
+_LARGE_SHARD_BYTES: Final = 256 << 20
+_VALIDATION_TOKENS: Final = 1 << 19
+_VALIDATION_SEQUENCES: Final = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """A corpus whose files have not been read."""
+
+    byte_count: int
+    hashed: Callable[[], tuple[NamedFile, ...]]
+    pattern: str = ""
+    hub: HubDataset | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShardSurvey:
+    data: ShardsSpec
+    shards: tuple[NamedFile, ...]
+    sampled: int
+    unusable_rows: int
+    """In the sampled shards."""
+    cache_bytes: int
+    """What a node needs at least, if it downloads the shards."""
+
+
+def locate_shards(place: str, subset: str) -> Located | None:
+    """Return the corpus at a path or at `owner/name[@revision]`; None for other data. Raises DataError."""
+    name, _, revision = place.partition("@")
+    if HUB_NAME.fullmatch(name) and not (format_of(name) or Path(name).parent.is_dir()):
+        hub = HubDataset(name, revision).pinned()
+        shards = hub.shards(subset)
+        size = sum(shard.byte_count for shard in shards)
+        return Located(size, lambda: shards, hub=hub) if shards else None
+    pattern = str(Path(place).expanduser().absolute())
+    try:
+        paths = shard_paths(pattern, subset)
+        size = sum(path.stat().st_size for path in paths.values())
+    except OSError as error:
+        raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
+    return Located(size, lambda: hashed(paths), pattern) if paths else None
+
+
+def survey_shards(
+    corpus: Located,
+    encoder: TokenEncoder,
+    *,
+    context: int,
+    held_out: float,
+    column: str,
+    subset: str,
+) -> ShardSurvey:
+    """Write the `[data]` table, with at most the share `held_out` for validation.
+
+    Raises DataError and OSError.
+    """
+    shards, hub = corpus.hashed(), corpus.hub
+    if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
+        raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
+    sample = _sample(shards)
+    sizes, tokens, expansion = Counter[str](), Counter[str](), 0.0
+    with tempfile.TemporaryDirectory(prefix="murmura-survey-") as folder:
+        sources = Sources(own=None if hub else root_of(corpus.pattern), hub=hub)
+        store = Store(shards, sources, Cache(Path(folder), 1 << 62), column=column)
+        for index in sample:
+            shard, path = shards[index], store.fetch(index, ())
+            sizes[format_of(shard.name)] += shard.byte_count
+            tokens[format_of(shard.name)] += _estimate_tokens(encoder, path)
+            expansion = max(expansion, path.stat().st_size / shard.byte_count)
+        digest = tokens_digest(encoder, store.text_path(sample[0]))
+    largest = max(shard.byte_count for shard in shards)
+    data = ShardsSpec(
+        kind="shards",
+        sha256=digest_of(shards),
+        pattern=corpus.pattern,
+        hub=hub.name if hub else "",
+        revision=hub.revision if hub else "",
+        subset=subset,
+        column=column,
+        tokens_per_mb={f: max(1, int(_FILL * 1e6 * tokens[f] / sizes[f])) for f in sorted(sizes)},
+        training_tokens=1,
+        mix=2 if largest > _LARGE_SHARD_BYTES else 4,
+        tokens_sha256=digest,
+    )
+    return ShardSurvey(
+        data=_split(data, shards, context, held_out),
+        shards=shards,
+        sampled=len(sample),
+        unusable_rows=store.unusable_rows,
+        cache_bytes=math.ceil(largest * (1 + expansion * min(data.mix, len(shards)))),
+    )
+
+
+def _sample(shards: Sequence[NamedFile]) -> list[int]:
+    """It starts with the first validation shard."""
+    chosen: list[int] = []
+    formats, size = set(), 0
+    for index in map(int, first_shards(len(shards))):
+        shard = shards[index]
+        fits = len(chosen) < _SAMPLED_SHARDS and size + shard.byte_count <= _SAMPLED_BYTES
+        if fits or format_of(shard.name) not in formats:
+            chosen.append(index)
+            formats.add(format_of(shard.name))
+            size += shard.byte_count
+    return chosen
+
+
+def _estimate_tokens(encoder: TokenEncoder, path: Path) -> int:
+    text = "".join(
+        read_parts(path, range(part, part + 1), _PARTS, bytes_max=_PART_BYTES)
+        for part in range(_PARTS)
+    )
+    return len(encode_documents(encoder, text)) * path.stat().st_size // max(1, len(text.encode()))
+
+
+def _split(
+    data: ShardsSpec, shards: Sequence[NamedFile], context: int, held_out: float
+) -> ShardsSpec:
+    rows = sum(rows_of(shard, data, context) for shard in shards)
+    limits = int(held_out * rows), _VALIDATION_TOKENS // context, _VALIDATION_SEQUENCES
+    if rows <= (validation := max(1, min(limits))):
+        raise DataError(f"the corpus is too small for sequences of {context} tokens")
+    return replace(
+        data, held_out_sequences=validation, training_tokens=(rows - validation) * context
+    )
