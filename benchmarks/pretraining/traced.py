@@ -19,27 +19,36 @@ from murmura.swarm.collective.workloads.planned import PlannedWorkload
 from murmura.swarm.data.sequences import PADDING
 from murmura.swarm.learner.batch import Batch
 from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.task import TextTask
 
 
 def trace(file: Path) -> None:
-    """A step's wait lasts from the core's request until its batch reaches the model."""
-    await_data, train, asked_s = PlannedWorkload.await_data, Learner._train, 0.0
+    """A step's wait is the time until its rows are ready, and until they form a batch."""
+    await_data, batch_at, train = PlannedWorkload.await_data, TextTask.batch_at, Learner._train
+    wait_s = 0.0
 
-    async def timed(workload: PlannedWorkload, wanted: Any) -> None:
-        nonlocal asked_s
-        asked_s = time.monotonic()
+    async def awaited(workload: PlannedWorkload, wanted: Any) -> None:
+        nonlocal wait_s
+        began_s = time.monotonic()
         await await_data(workload, wanted)
+        wait_s = time.monotonic() - began_s
+
+    def collated(task: TextTask, positions: Any) -> Batch:
+        nonlocal wait_s
+        began_s, batch = time.monotonic(), batch_at(task, positions)
+        wait_s += time.monotonic() - began_s
+        return batch
 
     def recorded(learner: Learner, batch: Batch, rate: float) -> Any:
-        now_s = time.monotonic()
         rows = [row[row != PADDING].numpy() for row in batch.x]
         hashes = [(hashlib.sha256(row).hexdigest()[:16], len(row)) for row in rows]
         with file.open("a") as out:
-            out.write(json.dumps(asdict(Step(now_s, now_s - asked_s, hashes))) + "\n")
+            out.write(json.dumps(asdict(Step(time.monotonic(), wait_s, hashes))) + "\n")
         return train(learner, batch, rate)
 
     replace: Callable[[type, str, Callable[..., Any]], None] = setattr
-    replace(PlannedWorkload, "await_data", timed)
+    replace(PlannedWorkload, "await_data", awaited)
+    replace(TextTask, "batch_at", collated)
     replace(Learner, "_train", recorded)
 
 

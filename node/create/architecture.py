@@ -8,7 +8,12 @@ from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 
-_WIDTHS: Final = (32, *range(64, 512, 64), *range(512, 1024, 128), *range(1024, 16385, 256))
+_WIDTHS: Final = (
+    *range(32, 256, 32),
+    *range(256, 512, 64),
+    *range(512, 1024, 128),
+    *range(1024, 16385, 256),
+)
 _LAYERS_MIN: Final = 2
 _TIED_BELOW: Final = 10**9
 """Smaller models would spend too much of their size on a second embedding matrix."""
@@ -27,7 +32,9 @@ class Llama:
 
     @property
     def heads(self) -> int:
-        return self.width // (128 if self.width >= 2048 else 64 if self.width >= 128 else 32)
+        if self.width < 128 or self.width % 64:
+            return self.width // 32
+        return self.width // (128 if self.width >= 2048 else 64)
 
     @property
     def kv_heads(self) -> int:

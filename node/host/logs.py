@@ -101,6 +101,7 @@ def _install(handler: logging.Handler, formatter: logging.Formatter, level: str)
     root.handlers[:] = [_configured(handler, formatter)]
     root.setLevel(level.upper())
     logging.getLogger("multiaddr").setLevel(logging.INFO)  # at debug level it logs every byte
+    logging.getLogger("httpx2").setLevel(logging.WARNING)  # it logs the Hub's signed URLs
 
 
 def _configured(handler: logging.Handler, formatter: logging.Formatter) -> logging.Handler:

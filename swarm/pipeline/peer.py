@@ -368,7 +368,7 @@ class PipelinePeer:
                 self.trainer.paused = True
                 await prefetch.ready_soon(record.step + 1)
             else:
-                self.trainer.paused = self.draining
+                self.trainer.paused = self.draining or self._sending_last_record
                 await moved_on.wait()
 
     def drain(self) -> None:

@@ -1,0 +1,22 @@
+from contextlib import ExitStack
+
+import pytest
+
+
+@pytest.fixture
+def serve(monkeypatch, tmp_path):
+    """Returns a function that publishes a directory on a stand-in for the Hub."""
+    constants = pytest.importorskip("huggingface_hub.constants")
+    from benchmarks.pretraining.local_hub import published_hashes, serving
+
+    def publish(folder, hashes=None):
+        hub = stack.enter_context(serving(folder, hashes or published_hashes(folder)))
+        template = hub.endpoint + "/{repo_id}/resolve/{revision}/{filename}"
+        monkeypatch.setattr(constants, "ENDPOINT", hub.endpoint)
+        monkeypatch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", template)
+        monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+        return hub
+
+    monkeypatch.setenv("HF_TOKEN", "hf_made_up")
+    with ExitStack() as stack:
+        yield publish

@@ -1,0 +1,146 @@
+"""The feed with real shards, threads and a real tokenizer."""
+
+import shutil
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.shards.feed import Feed
+from murmura.swarm.data.shards.opening import Opening, open_shards, stored_list
+from murmura.swarm.data.shards.store import Sources
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from tests.swarm.data.shards.corpora import documents, new_run, write_corpus, write_tokenizer
+
+pytestmark = pytest.mark.slow
+
+SHARDS = 12
+
+
+@pytest.fixture(scope="module")
+def corpus(tmp_path_factory):
+    return write_corpus(tmp_path_factory.mktemp("corpus"), SHARDS)
+
+
+@pytest.fixture(scope="module")
+def run(corpus, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("run")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MURMURA_STATE_DIR", str(folder / "state"))
+        _, run = new_run(corpus, write_tokenizer(folder / "tokenizer"))
+    return replace(run, data=replace(run.data, mix=2))
+
+
+class Members:
+    def __init__(self, corpus):
+        self.corpus, self.sent, self.lacking = corpus, [], set()
+
+    async def __call__(self, shard, path):
+        if shard.name in self.lacking:
+            raise DataError("no member serves it")
+        self.sent.append(shard.name)
+        await trio.to_thread.run_sync(shutil.copy, self.corpus / shard.name, path)
+
+
+def feeding(run, folder, members, use, *, cache_bytes=10**8):
+    opening = Opening(
+        run, stored_list(run.data, folder), Sources(), folder, cache_bytes=cache_bytes
+    )
+
+    async def main():
+        feed = Feed()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(feed.run, opening, members)
+            result = await use(feed, await feed.opened())
+            nursery.cancel_scope.cancel()
+        return result
+
+    return trio.run(main)
+
+
+async def until(condition):
+    while not condition():  # noqa: ASYNC110 - the feed has no event for its status
+        await trio.sleep(0.01)
+
+
+async def one_pass(feed, text, *, cache_bytes):
+    rows, end = [], text.order.pass_rows
+    for start in range(0, end, 16):
+        positions = range(start, min(end, start + 16))
+        feed.expect([range(start, min(end, start + 64))], end=end)
+        await feed.ready(positions)
+        assert feed.has(positions)
+        assert text.store.cache.byte_count <= cache_bytes
+        rows += text.rows(positions)
+    return [*rows, *text.validation]
+
+
+def test_a_pass_through_a_small_cache_repeats_no_word(run, corpus, tmp_path):
+    members, limit = Members(corpus), sum(p.stat().st_size for p in corpus.iterdir()) // 3
+    rows = feeding(run, tmp_path, members, partial(one_pass, cache_bytes=limit), cache_bytes=limit)
+    tokenizer = load_tokenizer(Path(run.model.folder))
+    words = [w for row in rows for w in tokenizer.decode(row).replace("</s>", " ").split()[1:-1]]
+    known = {word for shard in range(SHARDS) for text in documents(shard) for word in text.split()}
+    assert len(words) == len(set(words)) > 0.7 * len(known)  # rows end within words
+    assert set(words) <= known
+    assert sum(map(len, rows)) > 0.98 * len(rows) * run.model.context
+    assert len(set(members.sent)) == SHARDS
+
+
+def test_a_node_and_a_command_read_the_same_rows(run, corpus, tmp_path):
+    async def read(feed, text):
+        await feed.ready(range(500, 508))
+        return text.rows(range(500, 508))
+
+    members, offline = Members(corpus), open_shards(run)
+    rows = feeding(run, tmp_path, members, read)
+    assert [list(row) for row in rows] == [list(row) for row in offline.rows(range(500, 508))]
+    assert len(members.sent) <= 3  # the validation shard and one window
+    shutil.rmtree(tmp_path / "shards")
+    assert not Opening(run, offline.store.shards, Sources(), tmp_path, cache_bytes=1).missing
+
+
+def test_a_missing_shard_is_reported_and_awaited(run, corpus, tmp_path):
+    members = Members(corpus)
+
+    async def wait(feed, text):
+        position = text.order.start_of(3)
+        name = text.store.shards[text.order.locate(position)[0].shard].name
+        members.lacking = {name}
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(feed.ready, [position])
+            await until(lambda: feed.problems)
+            assert name in feed.problems[0]
+            assert feed.is_stalled
+            assert not feed.has([position])
+            assert await feed.at_hand([(position, 0)]) == ()
+            members.lacking = set()
+        assert not feed.problems
+        assert await feed.at_hand([(position, position)]) == ((position, position),)
+
+    feeding(run, tmp_path, members, wait)
+
+
+def test_a_cache_below_one_window_is_reported(run, corpus, tmp_path):
+    async def wait(feed, text):
+        feed.expect([range(1)], end=1)
+        await until(lambda: feed.problems)
+        return feed.problems[0]
+
+    limit = max(path.stat().st_size for path in corpus.iterdir()) * 2
+    assert "--shard-cache-mb" in feeding(run, tmp_path, Members(corpus), wait, cache_bytes=limit)
+
+
+def test_another_tokenization_is_refused(run):
+    with pytest.raises(DataError, match="tokenizes the data differently"):
+        open_shards(replace(run, data=replace(run.data, tokens_sha256="0" * 64)))
+
+
+def test_the_list_is_rebuilt_from_a_whole_copy(run, tmp_path):
+    run = replace(run, data=replace(run.data, shard_list=""))
+    assert len(open_shards(run).store.shards) == SHARDS
+    with pytest.raises(DataError, match=r"the 2 shards of .* are not those of this run"):
+        open_shards(run, str(write_corpus(tmp_path, 2)))
