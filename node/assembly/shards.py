@@ -23,6 +23,7 @@ from murmura.swarm.data.shards.opening import (
     SHARD_LIST,
     Opening,
     rebuilt_list,
+    save_list,
     sources_of,
     stored_list,
 )
@@ -107,17 +108,22 @@ class ShardSupply:
             raise
 
     async def _open(self, shards: tuple[NamedFile, ...]) -> Opening:
-        node = self._node
+        """The list is served first, because members that start at the same time wait for it."""
+        node, path = self._node, self._folder / SHARD_LIST
+        private = node.membership.run_key is not None
+        shares = private or node.config.share_text
+        try:
+            await in_thread(save_list, shards, path)
+            if shares or self._data.hub:
+                await node.given.offer(path, self._data.sha256)
+        except OSError as error:
+            raise DataError(f"the run's shard list cannot be stored: {error.strerror}") from error
         arguments = self._run, shards, self._sources, self._folder
         cache_bytes = node.config.shard_cache_mb * 10**6
         opening = await in_thread(partial(Opening, *arguments, cache_bytes=cache_bytes))
-        private = node.membership.run_key is not None
-        if shares := private or node.config.share_text:
+        if shares:
             log.info("text: %s", who_gets(private=private))
             node.given.copies_of = opening.text.store.copies_of
-        if shares or self._data.hub:
-            with suppress(OSError):
-                await node.given.offer(self._folder / SHARD_LIST, self._data.sha256)
         return opening
 
     async def _shard_from_members(self, fetcher: FileFetcher, shard: NamedFile, path: Path) -> None:

@@ -50,8 +50,9 @@ def new_pretraining_run(
     rows = max(_BATCH_MIN, round(scaling_rules.batch_tokens(total) / row_tokens))
     batch = chosen.batch or min(sequences, rows)
     steps = math.ceil(total / row_tokens / batch)
-    mode, table = "pipeline", pipeline_table(stages, batch, layers, "", chosen.members)
-    if not stages:
+    if stages:
+        mode, table = "pipeline", pipeline_table(stages, batch, layers, "", chosen.members)
+    else:
         keys = f"{recipe_key(data, 'pretraining')}\n{averaging_keys(model.parameters)}"
         mode, table = "collective", f"[collective]\n{chosen.members_key()}{keys}\n"
     optimizer = _adamw_keys if stages or optimizer_bits == 8 else _muon_keys

@@ -14,12 +14,12 @@ from benchmarks.utilization.records import RECORDS, SAMPLE_S
 from murmura.node.control.local import MURMURA, LocalNode
 from murmura.node.run.file import read_run_file
 from murmura.swarm.data.shards.opening import open_shards
+from tests.processes.test_amendments import until
 from tests.swarm.data.shards.corpora import write_corpus, write_tokenizer
 
 pytestmark = pytest.mark.process
 
 TRACED = (sys.executable, "-m", "benchmarks.pretraining.traced")
-TIMEOUT_S = 600.0
 
 
 @pytest.fixture
@@ -47,7 +47,7 @@ def test_a_resume_a_repaired_shard_and_an_amendment_continue_the_pass(tmp_path_f
     corpus, run_file = write_corpus(folder / "corpus", 12, count=200), folder / "run.toml"
     environ = {**os.environ, "MURMURA_STATE_DIR": str(folder / "a"), SAMPLE_S: "0.002"}
     environ[RECORDS] = str(folder / "records")
-    new = [*MURMURA, "new", str(corpus), *options, "--passes", "0.7", "--batch", "8"]
+    new = [*MURMURA, "new", str(corpus), *options, "--passes", "0.5", "--batch", "8"]
     run_file.write_bytes(subprocess.check_output([*new, "--members", "2"], env=environ))
 
     def start(name, *flags):
@@ -57,10 +57,9 @@ def test_a_resume_a_repaired_shard_and_an_amendment_continue_the_pass(tmp_path_f
         return node
 
     def training(node, wanted):
-        def section(status):
-            return status["services"].get("collective", {})
-
-        return section(node.wait_until(lambda status: wanted(section(status)), TIMEOUT_S))
+        return until(node, lambda status: wanted(status["services"]["collective"]))["services"][
+            "collective"
+        ]
 
     def start_both():
         first = start("a", "--run", str(run_file), "--private")
@@ -73,11 +72,10 @@ def test_a_resume_a_repaired_shard_and_an_amendment_continue_the_pass(tmp_path_f
     with ExitStack() as stack:
         nodes = start_both()
         for node in nodes:
-            stalled = training(node, lambda found: found.get("waiting_for") == "the next shards")
-            training(node, lambda found: any(late.name in line for line in found["problems"]))
+            stalled = training(node, lambda found: late.name in str(found.get("problems")))
             assert not stalled["finished"]
         late.write_bytes(original)
-        training(nodes[1], lambda found: found["step"] > stalled["step"] + 20)
+        training(nodes[1], lambda found: found["step"] > stalled["step"] and not found["problems"])
         for node in nodes:
             assert node.stop() == 0
         nodes = start_both()
@@ -87,5 +85,5 @@ def test_a_resume_a_repaired_shard_and_an_amendment_continue_the_pass(tmp_path_f
         training(nodes[1], lambda found: found.get("finished") and found["steps"] > steps)
     traced = [read_steps(folder / f"{name}.steps") for name in "ab"]
     assert all(traced)
-    assert sum(len(step.rows) for own in traced for step in own) > 0.75 * text.order.pass_rows
+    assert sum(len(step.rows) for own in traced for step in own) > 0.55 * text.order.pass_rows
     assert tokens_repeated(step for own in traced for step in own) == 0

@@ -145,7 +145,6 @@ class Opening:
         self._encoder = encoder = TokenEncoder(model, load_tokenizer(check_model(model)), None)
         order = Order(shards, data, context=model.context, seed=run.seed)
         try:
-            save_list(shards, folder / SHARD_LIST)
             store = Store(shards, sources, Cache(folder / _CACHE, cache_bytes), column=data.column)
         except OSError as error:
             raise DataError(f"cannot store the run's shards: {error.strerror}") from error

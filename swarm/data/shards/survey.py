@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -92,7 +91,7 @@ def survey_shards(
     if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
         raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
     sample = _sample(shards)
-    sizes, tokens, expansion = Counter[str](), Counter[str](), 0.0
+    sizes, texts, tokens = Counter[str](), Counter[str](), Counter[str]()  # by format
     with tempfile.TemporaryDirectory(prefix="murmura-survey-") as folder:
         sources = Sources(own=None if hub else root_of(corpus.pattern), hub=hub)
         store = Store(shards, sources, Cache(Path(folder), 1 << 62), column=column)
@@ -100,9 +99,10 @@ def survey_shards(
             shard, path = shards[index], store.fetch(index, ())
             sizes[format_of(shard.name)] += shard.byte_count
             tokens[format_of(shard.name)] += _estimate_tokens(encoder, path)
-            expansion = max(expansion, path.stat().st_size / shard.byte_count)
+            texts[format_of(shard.name)] += path.stat().st_size
         digest = tokens_digest(encoder, store.text_path(sample[0]))
     largest = max(shard.byte_count for shard in shards)
+    longest = max(s.byte_count * texts[f] // sizes[f] for s in shards for f in [format_of(s.name)])
     data = ShardsSpec(
         kind="shards",
         sha256=digest_of(shards),
@@ -121,7 +121,7 @@ def survey_shards(
         shards=shards,
         sampled=len(sample),
         unusable_rows=store.unusable_rows,
-        cache_bytes=math.ceil(largest * (1 + expansion * min(data.mix, len(shards)))),
+        cache_bytes=largest + longest * min(data.mix, len(shards)),
     )
 
 
