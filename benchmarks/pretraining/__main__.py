@@ -18,6 +18,7 @@ from typing import Any, Final
 import click
 import torch
 
+from benchmarks.bounds import outside
 from benchmarks.pretraining import daemons, recipe
 from benchmarks.pretraining.corpus import write_shards
 from benchmarks.pretraining.local_hub import published_hashes
@@ -98,9 +99,8 @@ def measure_recipe(folder: Path, data: Path | None, seed: int) -> dict[str, Any]
 
 
 def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    over = [f"{k} is {result[k]}, above {v}" for k, v in AT_MOST.items() if result.get(k, v) > v]
-    under = [f"{k} is {result[k]}, below {v}" for k, v in AT_LEAST.items() if result.get(k, v) < v]
-    return over + under
+    """A part that was not run breaks none."""
+    return outside({**AT_LEAST, **AT_MOST, **result}, AT_LEAST, AT_MOST)
 
 
 def _rounded(figures: Mapping[str, float]) -> dict[str, float]:

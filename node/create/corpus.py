@@ -42,7 +42,7 @@ def shards_table(
 ) -> ShardsSpec:
     """Survey a sample, and store the shard list. Raises DataError, NodeError and OSError."""
     if held_out == 0:
-        raise DataError("a run on shards always has validation data: omit --validation")
+        raise DataError("shards need validation data: raise `murmura new PATH --validation SHARE`")
     encoder = TokenEncoder(model, load_tokenizer(Path(model.folder)), None)
     say(f"Reading a sample of {corpus.byte_count / 1e6:,.1f} MB of shards")
     try:

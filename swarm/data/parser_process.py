@@ -26,7 +26,7 @@ from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.formats import opened
 from murmura.swarm.data.parsers import READERS
 from murmura.swarm.data.row_parsers import ROW_READERS
-from murmura.swarm.data.shards.readers import SHARD_READERS
+from murmura.swarm.data.shard_readers import SHARD_READERS
 
 MEMORY_MAX: Final = 1 << 30
 """Bytes. The largest real documents need a few hundred megabytes."""

@@ -45,6 +45,7 @@ from murmura.swarm.data.images import read_images
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
 from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
+from murmura.swarm.data.shards.opening import open_shards
 from murmura.swarm.data.shards.text import ShardSampler
 from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.learner.batch import Batch as Batch
@@ -147,7 +148,9 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
       kept_in: a directory for caches that outlive a restart.
     """
     data = run.data
-    if isinstance(data, TextSpec | OwnDataSpec | ShardsSpec):
+    if isinstance(data, ShardsSpec):
+        return TextTask(run, open_shards(run, path))
+    if isinstance(data, TextSpec | OwnDataSpec):
         return TextTask(run, open_text(run, path=path, kept_in=kept_in))
     if isinstance(data, DigitsSpec):
         images = read_digits()

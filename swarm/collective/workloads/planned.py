@@ -27,9 +27,9 @@ from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
-from murmura.swarm.collective.prefetch import Prefetch
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
+from murmura.swarm.collective.workloads.prefetch import Prefetch
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX

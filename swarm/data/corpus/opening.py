@@ -1,4 +1,4 @@
-"""Open a run's text for training, whatever its data kind and model."""
+"""Open a run's text for training, whatever its model. Shards are opened by `swarm.data.shards`."""
 
 from __future__ import annotations
 
@@ -10,14 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO, Final, cast
 
-from murmura.protocols.run import (
-    ExamplesSpec,
-    HuggingFaceSpec,
-    OwnDataSpec,
-    RunSpec,
-    ShardsSpec,
-    TextSpec,
-)
+from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec, TextSpec
 from murmura.swarm.data.chat.render import UnsupportedError
 from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
 from murmura.swarm.data.corpus.origins import Origins
@@ -29,7 +22,6 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import TokenStream
 from murmura.swarm.data.legacy.text import read_run_text
 from murmura.swarm.data.sequences import RunText
-from murmura.swarm.data.shards.opening import open_shards
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.state.files import replacing
 
@@ -52,8 +44,6 @@ def open_text(
       origins: receives the files and lines of a corpus, which is then not read from the cache.
     """
     data, model = run.data, run.model
-    if isinstance(data, ShardsSpec):
-        return open_shards(run, path)
     assert isinstance(data, TextSpec | OwnDataSpec)
     if not isinstance(model, HuggingFaceSpec):
         if isinstance(data, ExamplesSpec | OwnDataSpec):

@@ -11,7 +11,7 @@ from typing import Final
 
 from murmura.protocols.run.shard_list import format_of
 from murmura.swarm.data.parser_process import Parser
-from murmura.swarm.data.shards.readers import SEPARATOR
+from murmura.swarm.data.shard_readers import SEPARATOR
 from murmura.swarm.state.files import replacing, write_all
 
 _SEARCH_BYTES: Final = 64
