@@ -43,8 +43,10 @@ _ADVICE: Final = (
 
 
 class ShardSupply:
-    """Args:
-    run: with its model's local path.
+    """The shards of one run on this node.
+
+    Args:
+      run: with its model's local path.
     """
 
     def __init__(self, node: Node, run: RunSpec, end: RunEnd) -> None:
@@ -57,6 +59,8 @@ class ShardSupply:
             uses_token=bool(node.config.run),
             download_bytes_max=node.config.fetch_max_mb * 10**6,
         )
+        self._opening: Opening | None = None
+        """It outlasts a restart of the training service, as the mode's model does."""
         self._mismatch: DataError | None = None
         """Hashing a whole copy is not repeated."""
 
@@ -68,9 +72,10 @@ class ShardSupply:
         ):
             fetcher = FileFetcher(self._node.caller, hashing)
             nursery.start_soon(self._give_up_at_end, nursery.cancel_scope)
-            shards = await self.feed.retrying("list", partial(self._shard_list, fetcher))
-            opening = await self.feed.retrying("list", partial(self._open, shards))
-            await self.feed.run(opening, partial(self._shard_from_members, fetcher))
+            if self._opening is None:
+                shards = await self.feed.retrying("list", partial(self._shard_list, fetcher))
+                self._opening = await self.feed.retrying("list", partial(self._open, shards))
+            await self.feed.run(self._opening, partial(self._shard_from_members, fetcher))
 
     def annotate(self, progress: Progress) -> Progress:
         feed = self.feed

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.state.files import PARTIAL_SUFFIX
 
 SHARD: Final = ".shard"
 """Suffix of a verified download, which is kept for other members."""
@@ -28,6 +29,8 @@ class Cache:
     def __init__(self, folder: Path, bytes_max: int) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._folder, self._bytes_max = folder, bytes_max
+        for unfinished in folder.glob(f"*{TEXT}{PARTIAL_SUFFIX}"):
+            unfinished.unlink(missing_ok=True)
         found = sorted((path.stat().st_mtime, path) for path in folder.iterdir())
         self._sizes = {path: path.stat().st_size for _, path in found}
         """The oldest first."""

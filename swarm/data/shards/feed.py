@@ -161,18 +161,19 @@ class Feed:
     async def run(self, opening: Opening, from_members: FromMembers) -> None:
         """Work until cancelled."""
         text, self._failure = opening.text, None
+        text.store.is_stopped = False
         try:
             while opening.missing:
                 shard = opening.missing[0].shard
                 await self.retrying("shard", lambda: _fetch(text, shard, (), from_members))  # noqa: B023
                 await self.retrying("tokens", lambda: in_thread(opening.advance))
-            self._text, self._served = text, ()
+            self._text = text
             self._notify()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._tokenize, text)
                 await self._download(text, from_members)
         finally:
-            text.store.stop()
+            text.store.is_stopped = True
 
     def give_up(self) -> None:
         """Let `opened` fail with the current problem."""

@@ -22,8 +22,6 @@ log = logging.getLogger(__name__)
 
 _FROM_HUB: Final = ".hub"
 """Suffix of an incomplete download from the Hub."""
-_WRITING: Final = threading.RLock()
-"""For all stores: a stopped one may still be writing in the directory that its successor opens."""
 
 
 class UnavailableError(DataError):
@@ -48,13 +46,11 @@ class Store:
         self.shards, self.cache = shards, cache
         self._sources, self._column = sources, column
         self._by_hash = {shard.sha256: shard for shard in shards}
-        self._stopped = False
+        self.is_stopped = False
+        """Setting it makes a fetch fail soon."""
+        self._lock = threading.RLock()
         self.downloaded_bytes = 0
         self.unusable_rows = 0
-
-    def stop(self) -> None:
-        """Make a fetch fail soon, without waiting for it."""
-        self._stopped = True
 
     def text_path(self, shard: int) -> Path:
         return self.cache.path(self.shards[shard].sha256, TEXT)
@@ -143,7 +139,7 @@ class Store:
         return path
 
     def _check_running(self) -> None:
-        if self._stopped:
+        if self.is_stopped:
             raise DataError("the node is stopping")
 
     @contextmanager
@@ -151,7 +147,7 @@ class Store:
         """Keep the cache's account of a shard's files, which members' downloads change as well."""
         file, suffixes = self.shards[shard], (_FROM_HUB, SHARD + PARTIAL_SUFFIX, SHARD, TEXT)
         paths = [self.cache.path(file.sha256, suffix) for suffix in suffixes]
-        with _WRITING:
+        with self._lock:
             try:
                 try:
                     self.cache.record(*paths)
