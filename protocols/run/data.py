@@ -150,39 +150,36 @@ HUB_NAME: Final = re.compile(r"\w[\w.-]{0,95}/\w[\w.-]{0,95}", re.ASCII)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShardsSpec:
-    """A corpus of Parquet or JSONL files, which nodes fetch as they train. `murmura new` writes it.
-
-    The hash covers the list of the shards' names, sizes and hashes.
-    """
+    """Parquet or JSONL files that nodes fetch as they train. The hash covers their list."""
 
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "shard_list")
 
     kind: Literal["shards"]
     sha256: Sha256
     pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
-    """Where this machine has some or all of the shards. Not hashed, and never sent."""
+    """This machine's shards. Never sent."""
     shard_list: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
-    """The list's path on this machine. Without it, a node fetches or rebuilds the list."""
+    """This machine's copy of the list. Never sent."""
     hub: Annotated[str, Size(0, 200)] = ""
-    """The Hugging Face Hub dataset that has the shards, as `owner/name`."""
+    """The Hub dataset, as `owner/name`."""
     revision: Annotated[str, Size(0, 40)] = ""
     """Its commit."""
     subset: _Column = ""
-    """The configuration that the shards belong to."""
+    """The dataset's configuration."""
     column: Annotated[str, Size(1, 256)] = "text"
     """The column with the documents."""
     tokens_per_mb: Annotated[
         dict[Annotated[str, Size(1, 16)], Annotated[int, Range(1, 1 << 32)]], Size(1, 16)
     ]
-    """Allotted to a shard, by format. Further tokens are left out of a pass; fewer shorten its rows."""
+    """By format. A shard's further tokens are left out; fewer shorten its sequences."""
     training_tokens: Positive
-    """Tokens in one pass, used to convert `training.passes` to steps."""
+    """Tokens in one pass."""
     held_out_sequences: Annotated[int, Range(1, 1 << 14)] = 64
-    """Sequences for validation, which are never trained on."""
+    """Sequences for validation."""
     mix: Annotated[int, Range(1, 256)] = 4
-    """Shards that are shuffled together. Every node caches this many."""
+    """Shards that are cached and shuffled together."""
     tokens_sha256: Annotated[str, Size(0, 64)] = ""
-    """Hash of a tokenized sample. A node whose libraries tokenize differently does not train."""
+    """Hash of a tokenized sample, which nodes must reproduce."""
 
     def __post_init__(self) -> None:
         if self.hub and not HUB_NAME.fullmatch(self.hub):

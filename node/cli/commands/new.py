@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 @click.option(
     "--shards/--no-shards",
     default=None,
-    help="Let nodes fetch Parquet or JSONL text as they train, instead of all of it first."
+    help="Fetch Parquet or JSONL text during training."
     " [default: with --size, or from 32 MB for a --model without weights]",
 )
 @click.option(
@@ -203,8 +203,8 @@ def command(
     """Print a run file for TEXT: a file, directory, glob or Hugging Face Hub dataset.
 
     By default the run trains a new model, sized for the text and this machine. With --model it
-    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights. With --size it
-    pretrains a Llama on a corpus of any size. A report on standard error lists the rows used, skipped and truncated, and shows one example.
+    fine-tunes a Hugging Face model, or trains it from scratch if it has no weights. A report on
+    standard error lists the rows used, skipped and truncated, and shows one example.
 
     Save the output with `murmura new letters/ > run.toml`, or use `murmura run letters/` to
     generate the run file and start training in one step.
