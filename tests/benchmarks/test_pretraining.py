@@ -1,8 +1,11 @@
 """The figures of `benchmarks.pretraining`. tests/processes/test_shards.py runs its daemons."""
 
+import random
+
 import pytest
 
 from benchmarks.pretraining.steps import Step, tokens_repeated, wait_share
+from tests.journeys.steps import WORDS
 
 
 def test_repeats_are_counted_and_the_first_wait_is_not():
@@ -19,7 +22,7 @@ def test_the_recipe_is_compared_on_a_short_text(tmp_path, monkeypatch):
     assert recipe.speedup(3.5, 3.0, 4.0) == pytest.approx(2**1.5)
     assert recipe.speedup(2.0, 3.0, 4.0) == 1.0
     monkeypatch.setenv("MURMURA_STATE_DIR", str(tmp_path / "state"))
-    (text := tmp_path / "words").write_text(" ".join(map(str, range(30_000))))
+    (text := tmp_path / "words").write_text(" ".join(random.Random(0).choices(WORDS, k=30_000)))
     recipe.write_inputs(tmp_path, text)
     found = recipe.compare(tmp_path, width=32, tokens=32_768, seed=1)
     assert found["loss_at_half"] < found["earlier_loss"]
