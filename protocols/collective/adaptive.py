@@ -191,6 +191,8 @@ class AdaptiveCollective(Collective):
         skipped = (
             max(0, trained_to * self.budget.batch - self.plan.done) * share.target // self._span
         )
+        # The step was rounded down, but samples are trained in whole batches.
+        skipped += max(0, min(-skipped % share.batch, share.backlog + share.count - skipped))
         self.workload.samples += skipped
         first = share.start + max(0, skipped - share.backlog)
         self.workload.assign(range(first, share.start + share.count))

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
@@ -42,48 +43,40 @@ def test_a_late_and_killed_peer_fetches_from_the_hub(tmp_path_factory, options):
     assert figures["joiner_download_share"] < 0.5
 
 
-def test_a_resume_a_repaired_shard_and_an_amendment_continue_the_pass(tmp_path_factory, options):
+def test_a_repaired_shard_a_resume_and_an_amendment_continue_the_pass(tmp_path_factory, options):
+    """One node, because a trace cannot tell which work of several was discarded with a fork."""
     folder = tmp_path_factory.mktemp("s")
     corpus, run_file = write_corpus(folder / "corpus", 12, count=200), folder / "run.toml"
-    environ = {**os.environ, "MURMURA_STATE_DIR": str(folder / "a"), SAMPLE_S: "0.002"}
-    environ[RECORDS] = str(folder / "records")
-    new = [*MURMURA, "new", str(corpus), *options, "--passes", "0.5", "--batch", "8"]
-    run_file.write_bytes(subprocess.check_output([*new, "--members", "2"], env=environ))
-
-    def start(name, *flags):
-        own = environ | {STEPS: str(folder / f"{name}.steps")}
-        node = stack.enter_context(LocalNode(folder / name, *flags, environ=own, command=TRACED))
-        node.wait_ready()
-        return node
-
-    def training(node, wanted):
-        return until(node, lambda status: wanted(status["services"]["collective"]))["services"][
-            "collective"
-        ]
-
-    def start_both():
-        first = start("a", "--run", str(run_file), "--private")
-        return first, start("b", "--join", first.ask("invite")["invite"])
-
+    environ = {**os.environ, "MURMURA_STATE_DIR": str(folder / "a"), SAMPLE_S: "0.01"}
+    environ |= {RECORDS: str(folder / "records"), STEPS: str(folder / "steps")}
+    new = [*MURMURA, "new", str(corpus), *options, "--passes", "0.7", "--batch", "8"]
+    run_file.write_bytes(subprocess.check_output(new, env=environ))
     text = open_shards(read_run_file(run_file))
     late = corpus / text.store.shards[text.order.shards_in(1)[0]].name
     original = late.read_bytes()
     late.write_bytes(original.replace(b"1", b"2"))
-    with ExitStack() as stack:
-        nodes = start_both()
-        for node in nodes:
-            stalled = training(node, lambda found: late.name in str(found.get("problems")))
-            assert not stalled["finished"]
+    start = partial(
+        LocalNode, folder / "a", "--run", str(run_file), environ=environ, command=TRACED
+    )
+
+    with start() as node:
+        stalled = training(node, lambda found: found["waiting_for"] and found["problems"])
+        assert f"{late} is damaged" in stalled["problems"][0]
         late.write_bytes(original)
-        training(nodes[1], lambda found: found["step"] > stalled["step"] and not found["problems"])
-        for node in nodes:
-            assert node.stop() == 0
-        nodes = start_both()
-        steps = training(nodes[1], lambda found: found.get("finished"))["steps"]
-        amend = [*MURMURA, "amend", "--passes", "+0.1", "--runtime-dir", str(folder / "a" / "run")]
+        training(node, lambda found: found["step"] > stalled["step"] and not found["problems"])
+        assert node.stop() == 0
+    with start() as node:
+        steps = training(node, lambda found: found["finished"])["steps"]
+        amend = [*MURMURA, "amend", "--passes", "+0.2", "--runtime-dir", str(folder / "a" / "run")]
         subprocess.run(amend, env=environ, check=True)
-        training(nodes[1], lambda found: found.get("finished") and found["steps"] > steps)
-    traced = [read_steps(folder / f"{name}.steps") for name in "ab"]
-    assert all(traced)
-    assert sum(len(step.rows) for own in traced for step in own) > 0.55 * text.order.pass_rows
-    assert tokens_repeated(step for own in traced for step in own) == 0
+        steps = training(node, lambda found: found["finished"] and found["steps"] > steps)["steps"]
+    traced = read_steps(folder / "steps")
+    assert sum(len(step.rows) for step in traced) == 8 * steps
+    assert tokens_repeated(traced) == 0
+
+
+def training(node, wanted):
+    def section(status):
+        return status["services"]["collective"]
+
+    return section(until(node, lambda status: wanted(section(status))))
