@@ -1,4 +1,4 @@
-"""Open a run's text for training, whatever its data kind and model."""
+"""Open a run's text for training, whatever its model. Shards are opened by `swarm.data.shards`."""
 
 from __future__ import annotations
 
