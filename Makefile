@@ -4,7 +4,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt
-EXTRAS = import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"], sep=",")
+EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"] if name != "clients"), sep=",")
 # Tests in one file may share nodes, so each file stays with one worker.
 # One more worker than cores, because process tests spend much of their time waiting.
 JOBS ?= $(shell expr $$(nproc) + 1)
@@ -20,7 +20,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
-setup: $(STAMP) ## Create .venv with the versions in constraints.txt and all extras that install here.
+setup: $(STAMP) ## Create .venv with the versions in constraints.txt and the extras that install here.
 
 $(STAMP): pyproject.toml constraints.txt
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -67,6 +67,7 @@ test-processes: setup ## Every test that starts real processes, including the jo
 	$(PYTEST) -m "process and not soak"
 
 test-all: lint ## All of the above, every process test, simulator seed and injected bug.
+	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
 	$(PYTEST) -m "not process and not soak"
 	$(MAKE) test-processes test-install
 

@@ -47,7 +47,7 @@ def compute_options(function: F) -> F:
         click.option(
             "--trust-chat-template",
             is_flag=True,
-            help="If the run has no chat format: execute its model's Jinja chat template.",
+            help="Execute the model's Jinja chat template if the run has no chat format, or none for tools.",
         ),
     ):
         function = add(function)
@@ -90,6 +90,6 @@ def load_source(
     click.echo(f"{shown(source.name)}: {source.description}", err=True)
     if source.model.render is None:
         click.echo("There is no chat format, so the model continues messages as text.", err=True)
-    if source.has_unused_template:
+    if source.has_unused_template and source.model.render is None:
         click.echo("If you trust the model's source, --trust-chat-template uses its own.", err=True)
     return source

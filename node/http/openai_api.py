@@ -22,6 +22,7 @@ from murmura.node.http.access import HEALTH, Access
 from murmura.node.http.app import current_request
 from murmura.node.http.listener import CONNECTION, CONNECTIONS_MAX, BoundedListener
 from murmura.node.http.server import REQUEST_S, serve_app
+from murmura.node.serving.choices import choices_of
 from murmura.node.serving.requests import BODY_BYTES_MAX, Request, chat_request, text_request
 from murmura.node.serving.responses import Reply
 from murmura.node.serving.scheduler import QueueFullError, Scheduler
@@ -33,6 +34,12 @@ log = logging.getLogger(__name__)
 _CLEANUP: Final[ContextVar[AsyncExitStack]] = ContextVar("cleanup")
 """Unwinds when the response is sent or the client has left. Quart's teardown precedes streaming."""
 _HEADERS: Final = {401: {"WWW-Authenticate": "Bearer"}, 429: {"Retry-After": "1"}}
+_PREFLIGHT: Final = {
+    "Access-Control-Allow-Methods": "GET, POST",
+    "Access-Control-Allow-Headers": "Authorization, *",  # the wildcard excludes Authorization
+    "Access-Control-Allow-Private-Network": "true",
+    "Access-Control-Max-Age": "600",
+}
 
 
 class _ApiError(Exception):
@@ -64,6 +71,8 @@ async def serve_api(
         MAX_CONTENT_LENGTH=BODY_BYTES_MAX, BODY_TIMEOUT=REQUEST_S, RESPONSE_TIMEOUT=None
     )
     _guard(app, Access(token=api_key))
+    if api_key:
+        _allow_web_pages(app)
     _model_routes(app, model, name)
     for path, parse in (("/v1/completions", text_request), ("/v1/chat/completions", chat_request)):
         app.add_url_rule(
@@ -83,7 +92,7 @@ async def serve_api(
 
 def _guard(app: QuartTrio, access: Access) -> None:
     @app.before_request
-    async def authorize() -> None:
+    async def authorize() -> Response | None:
         asked = current_request()
         if not access.token:
             # Any web page can make a browser send requests to loopback.
@@ -91,13 +100,28 @@ def _guard(app: QuartTrio, access: Access) -> None:
                 raise _ApiError(
                     403, "other host names and web pages require `murmura serve --api-key`"
                 )
+        elif request.method == "OPTIONS":  # a browser's preflight never has the key
+            return Response(status=204)
         elif asked.path not in HEALTH and not access.accepts(asked.tokens):
             raise _ApiError(401, "the API key is missing or wrong", "invalid_api_key")
+        return None
 
     @app.errorhandler(Exception)
     async def explain(error: Exception) -> tuple[dict[str, Any], int, dict[str, str]]:
         failure = _translated(error)
         return failure.body, failure.status, _HEADERS.get(failure.status, {})
+
+
+def _allow_web_pages(app: QuartTrio) -> None:
+    """Any origin is safe, because a page must know the key: no cookie stands in for it."""
+
+    @app.after_request
+    async def add_cors_headers(response: Response) -> Response:
+        response.headers["Access-Control-Allow-Origin"] = "*"
+        response.headers["Access-Control-Expose-Headers"] = "Retry-After"
+        if request.method == "OPTIONS":
+            response.headers.update(_PREFLIGHT)
+        return response
 
 
 def _model_routes(app: QuartTrio, model: LanguageModel, name: str) -> None:
@@ -132,7 +156,7 @@ async def _complete(
 ) -> Response | dict[str, Any]:
     parsed, cleanup = await trio.to_thread.run_sync(parse, await _json_body()), _CLEANUP.get()
     cleanup.enter_context(CONNECTION.get().protected())
-    turn = scheduler.run(partial(parsed.completions, model))
+    turn = scheduler.run(partial(choices_of, parsed, model))
     reply = Reply(parsed, await cleanup.enter_async_context(turn), name)
     if not parsed.options.stream:
         return await reply.whole()
@@ -173,7 +197,7 @@ def _translated(error: Exception) -> _ApiError:
         case SchemaError():
             return _ApiError(400, str(error), param=error.path)
         case ContextError():
-            return _ApiError(400, str(error), "context_length_exceeded")
+            return _ApiError(400, str(error).capitalize(), "context_length_exceeded")
         case RequestError():
             return _ApiError(400, str(error))
         case QueueFullError() | ControlError(code="busy"):

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import closing
 
+from murmura.swarm.data.chat.adapt import AFTER_REASONING, BEFORE_REASONING
 from murmura.swarm.data.examples.example import Message
-from murmura.swarm.inference.completion import Completion, chat_prompt
+from murmura.swarm.inference.completion import Completion, chat_text
 from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inference.replies import Delta, ReplyParser
 from murmura.swarm.inference.sampling import Sampling
 
 
@@ -29,20 +31,30 @@ class Conversation:
         self._turns = []
 
     def ask(self, question: str) -> Generator[str]:
-        """Yield the answer. An unfinished one leaves the history unchanged. Raises RequestError."""
+        """Yield the answer, after any reasoning in a think block. Raises RequestError.
+
+        An unfinished answer leaves the history unchanged.
+        """
         model, turns = self._model, [*self._turns, Message("user", question)]
         reserve = min(self._max_tokens or model.context, model.context // 4)
         while True:
-            prompt = chat_prompt(model, self._system + turns)
+            text = chat_text(model, self._system + turns)
+            prompt = model.codec.encode(text, add_special_tokens=model.render is None)
             room = model.context - len(prompt)
             if room >= reserve or len(turns) == 1:
                 break
             del turns[:2]
-        limit, answer = self._max_tokens and max(1, min(self._max_tokens, room)), ""
+        limit = self._max_tokens and max(1, min(self._max_tokens, room))
+        parser, answer, reasoning = ReplyParser(text), "", ""
         with closing(Completion(model, prompt, self._sampling, max_tokens=limit)) as completion:
             for piece in completion:
-                answer += piece
-                yield piece
+                final = completion.finish_reason is not None
+                delta = parser.push(piece, final=final) if model.render else Delta(piece)
+                opening = BEFORE_REASONING if delta.reasoning and not reasoning else ""
+                reasoning += delta.reasoning
+                ends = reasoning and not answer and (delta.content or final)
+                answer += delta.content
+                yield opening + delta.reasoning + (AFTER_REASONING if ends else "") + delta.content
         self.step = completion.step
         self.dropped_turns = (len(self._turns) + 1 - len(turns)) // 2
-        self._turns = [*turns, Message("assistant", answer)]
+        self._turns = [*turns, Message("assistant", answer, reasoning=reasoning)]

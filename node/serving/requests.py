@@ -7,26 +7,19 @@ but are not implemented are refused.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from murmura.protocols.schema import Fraction, Natural, Positive, Range, SchemaError, Size, decode
 from murmura.swarm.data.examples.example import Message
-from murmura.swarm.inference.completion import Completion, chat_prompt
-from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.data.examples.messages import call_in, tools_in, with_one_system
+from murmura.swarm.data.examples.row import RowError
 from murmura.swarm.inference.sampling import Sampling
 
 BODY_BYTES_MAX: Final = 1 << 20
-_CHOICES_MAX: Final = 16
-_TEXT_TOKENS: Final = 16
-"""OpenAI's default `max_tokens` for `/v1/completions`."""
+_CHOICES_MAX: Final = 128
 _UNSUPPORTED: Final[dict[str, tuple[Any, ...]]] = {
-    "tools": ([],),
     "functions": ([],),
-    "tool_choice": ("none", "auto"),
-    "logprobs": (False,),
-    "top_logprobs": (0,),
     "best_of": (1,),
     "suffix": ("",),
     "response_format": ({"type": "text"},),
@@ -38,6 +31,7 @@ T = TypeVar("T")
 _Text: TypeAlias = Annotated[str, Size(0, BODY_BYTES_MAX)]
 _Tokens: TypeAlias = Annotated[tuple[Natural, ...], Size(1, BODY_BYTES_MAX)]
 _Prompts: TypeAlias = Annotated[tuple[_Text | _Tokens, ...], Size(1, _CHOICES_MAX)]
+_Top: TypeAlias = Annotated[int, Range(0, 20)]
 _Penalty: TypeAlias = Annotated[float, Range(-2, 2)]
 
 
@@ -45,7 +39,7 @@ _Penalty: TypeAlias = Annotated[float, Range(-2, 2)]
 class Options:
     """The parameters that both endpoints share."""
 
-    max_tokens: Positive | None = None
+    max_tokens: Natural | None = None
     max_completion_tokens: Positive | None = None
     temperature: Annotated[float, Range(0, 2)] = 1.0
     top_p: Fraction = 1.0
@@ -57,7 +51,8 @@ class Options:
     logit_bias: dict[str, Annotated[float, Range(-100, 100)]] = field(default_factory=dict)
     seed: Annotated[int, Range(-(2**63), 2**63 - 1)] | None = None
     stop: Annotated[tuple[Annotated[str, Size(0, 1024)], ...], Size(0, 16)] = ()
-    n: Annotated[int, Range(1, _CHOICES_MAX)] = 1
+    n: Annotated[int, Range(1, 16)] = 1
+    parallel_tool_calls: bool = True
     echo: bool = False
     stream: bool = False
     stream_options: dict[str, bool | None] = field(default_factory=dict)
@@ -65,6 +60,10 @@ class Options:
     def __post_init__(self) -> None:
         if not all(key.isdecimal() and len(key) < 10 for key in self.logit_bias):
             raise SchemaError("logit_bias", "its keys must be token IDs")
+
+    @property
+    def limit(self) -> int | None:
+        return self.max_completion_tokens or self.max_tokens
 
     def sampling(self, choice: int) -> Sampling:
         values = {item.name: getattr(self, item.name) for item in dataclasses.fields(Sampling)}
@@ -80,39 +79,30 @@ class Request:
     options: Options
     messages: tuple[Message, ...] = ()
     prompts: tuple[str | tuple[int, ...], ...] = ()
+    tools: tuple[str, ...] = ()
+    """Those that the model may call."""
+    logprobs: int | None = None
+    """The number of alternatives to report with each token's log probability."""
 
-    def completions(self, model: LanguageModel) -> list[Completion]:
-        """Tokenize, and return `n` completions per prompt. Raises RequestError."""
-        options = self.options
-        limit = options.max_completion_tokens or options.max_tokens
-        prompts: list[Sequence[int]] = [
-            model.codec.encode(p, add_special_tokens=True) if isinstance(p, str) else p
-            for p in self.prompts
-        ]
-        if self.messages:
-            prompts = [chat_prompt(model, self.messages)]
-        else:
-            limit = limit or _TEXT_TOKENS
-        return [
-            Completion(model, prompt, options.sampling(choice), max_tokens=limit, stop=options.stop)
-            for prompt in prompts
-            for choice in range(options.n)
-        ]
+    def __post_init__(self) -> None:
+        if self.options.limit == 0 and not self.echoes:
+            raise SchemaError("max_tokens", "must be at least 1 unless a prompt is echoed")
 
-    def echo(self, index: int) -> str:
-        """Return the text that precedes a choice."""
-        if self.prompts and self.options.echo:
-            return str(self.prompts[index // self.options.n])
-        return ""
+    @property
+    def echoes(self) -> bool:
+        return bool(self.prompts) and self.options.echo
 
 
 def chat_request(body: dict[str, Any]) -> Request:
     """Raises SchemaError."""
     items = body.get("messages")
-    if not isinstance(items, list) or not items:
+    items = items if isinstance(items, list) else []
+    messages = with_one_system([_message(item, f"messages[{at}]") for at, item in enumerate(items)])
+    if not messages:
         raise SchemaError("messages", "must be a list of at least one message")
-    messages = tuple(_message(item, f"messages[{index}]") for index, item in enumerate(items))
-    return Request(_options(body), messages=messages)
+    scoring = _decode_known(_ChatScoring, body)
+    logprobs = scoring.top_logprobs if scoring.logprobs else None
+    return Request(_options(body), messages=messages, tools=_tools(body), logprobs=logprobs)
 
 
 def text_request(body: dict[str, Any]) -> Request:
@@ -122,9 +112,21 @@ def text_request(body: dict[str, Any]) -> Request:
     prompts = decode(cast("Any", _Prompts), prompt if is_batch else [prompt], "prompt")
     if len(prompts) * options.n > _CHOICES_MAX:
         raise SchemaError("n", f"a request may have at most {_CHOICES_MAX} choices in total")
-    if options.echo and not all(isinstance(each, str) for each in prompts):
-        raise SchemaError("echo", "is not supported with token IDs")
-    return Request(options, prompts=prompts)
+    if _tools(body):
+        raise SchemaError("tools", "can be offered only to /v1/chat/completions")
+    top = body.get("logprobs")
+    logprobs = None if top is None or top is False else decode(cast("Any", _Top), top, "logprobs")
+    return Request(options, prompts=prompts, logprobs=logprobs)
+
+
+@dataclass(frozen=True, slots=True)
+class _ChatScoring:
+    logprobs: bool = False
+    top_logprobs: _Top = 0
+
+    def __post_init__(self) -> None:
+        if self.top_logprobs and not self.logprobs:
+            raise SchemaError("top_logprobs", "requires `logprobs: true`")
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,16 +137,59 @@ class _Part:
 
 @dataclass(frozen=True, slots=True)
 class _Message:
-    role: Literal["system", "developer", "user", "assistant"]
+    role: Literal["system", "developer", "user", "assistant", "tool"]
     content: _Text
+    reasoning_content: _Text = ""
+    reasoning: _Text = ""
+    tool_call_id: str = ""
 
 
 def _message(item: Any, path: str) -> Message:
+    calls = []
+    if isinstance(item, dict) and item.get("role") == "assistant":
+        calls = _list(item.get("tool_calls"), f"{path}.tool_calls")
+        if item.get("content") is None:
+            item = item | {"content": ""}
     if isinstance(item, dict) and isinstance(item.get("content"), list):
-        parts = (_decode_known(_Part, part, f"{path}.content").text for part in item["content"])
+        parts = (_part(part, f"{path}.content") for part in item["content"])
         item = item | {"content": "\n".join(parts)}
     message = _decode_known(_Message, item, path)
-    return Message("system" if message.role == "developer" else message.role, message.content)
+    try:
+        return Message(
+            "system" if message.role == "developer" else message.role,
+            message.content,
+            reasoning=message.reasoning_content or message.reasoning,
+            tool_calls=tuple(map(call_in, calls)),
+            tool_call_id=message.tool_call_id,
+        )
+    except (RowError, RecursionError) as error:
+        raise SchemaError(f"{path}.tool_calls", str(error)) from error
+
+
+def _part(part: Any, path: str) -> str:
+    if isinstance(part, dict) and part.get("type") not in (None, "text"):
+        raise SchemaError(path, "images, audio and files are not supported, only text")
+    return _decode_known(_Part, part, path).text
+
+
+def _tools(body: dict[str, Any]) -> tuple[str, ...]:
+    choice, items = body.get("tool_choice"), _list(body.get("tools"), "tools")
+    if choice not in (None, "auto", "none"):
+        raise SchemaError("tool_choice", "forcing a call is not supported: use 'auto' or 'none'")
+    for item in items:
+        function = item.get("function") if isinstance(item, dict) else None
+        if not (isinstance(function, dict) and isinstance(function.get("name"), str)):
+            raise SchemaError("tools", "each must be a function with a name")
+    try:
+        return () if choice == "none" else tools_in(items)
+    except (RowError, RecursionError) as error:
+        raise SchemaError("tools", str(error)) from error
+
+
+def _list(value: Any, path: str) -> list[Any]:
+    if not isinstance(value, list | None):
+        raise SchemaError(path, "must be a list")
+    return value or []
 
 
 def _options(body: dict[str, Any]) -> Options:

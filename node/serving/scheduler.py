@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from murmura.swarm.inference.completion import Completion
+from murmura.node.serving.choices import Choice, Piece
 
 _TOKENIZERS: Final = 2
 """Prompts that are tokenized at once. Each takes about 100 times the memory of its text."""
@@ -29,9 +29,7 @@ class Scheduler:
         self._tokenizers = trio.CapacityLimiter(_TOKENIZERS)
 
     @asynccontextmanager
-    async def run(
-        self, prepare: Callable[[], Sequence[Completion]]
-    ) -> AsyncIterator[Sequence[Completion]]:
+    async def run(self, prepare: Callable[[], Sequence[Choice]]) -> AsyncIterator[Sequence[Choice]]:
         """Wait for a request's turn. QueueFullError and errors of `prepare` come without waiting.
 
         Any task may leave the context, which frees the caches.
@@ -40,18 +38,18 @@ class Scheduler:
             raise QueueFullError("the queue is full; try again later")
         self.admitted += 1
         try:
-            completions = await trio.to_thread.run_sync(prepare, limiter=self._tokenizers)
+            choices = await trio.to_thread.run_sync(prepare, limiter=self._tokenizers)
             async with self._running:
                 try:
-                    yield completions
+                    yield choices
                 finally:
                     with trio.CancelScope(shield=True):
-                        for completion in completions:
-                            await trio.to_thread.run_sync(completion.close)
+                        for choice in choices:
+                            await trio.to_thread.run_sync(choice.completion.close)
         finally:
             self.admitted -= 1
 
 
-async def next_piece(completion: Completion) -> str:
-    """Generate one token of an unfinished completion. Cancellation waits for it."""
-    return await trio.to_thread.run_sync(completion.__next__)
+async def next_piece(choice: Choice) -> Piece:
+    """Generate one token of an unfinished choice. Cancellation waits for it."""
+    return await trio.to_thread.run_sync(choice.advance)

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 import torch
 from torch import Tensor
@@ -19,13 +20,22 @@ from murmura.node.run.snapshot import snapshot_path
 from murmura.node.serving.stages import Stages, open_stages
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.chat import format_of, has_template
 from murmura.swarm.huggingface.folder import ABOUT
 from murmura.swarm.huggingface.language_model import language_model, template_renderer
+from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.inference.byte_model import byte_model
-from murmura.swarm.inference.model import LanguageModel, Session, SlidingSession
+from murmura.swarm.inference.model import (
+    LanguageModel,
+    Renderer,
+    ScoringSession,
+    Session,
+    SlidingSession,
+)
+from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.text_model import TextModel
 
 
@@ -37,7 +47,10 @@ class Source:
     """Describes the weights in use."""
     folder: Path | None = None
     """The directory of a Hugging Face model's tokenizer."""
+    adapters: Path | None = None
+    """A directory whose tokenizer files take precedence."""
     has_unused_template: bool = False
+    """Trusting the template would give a chat format, or tools that the run's format lacks."""
 
 
 def open_source(
@@ -91,11 +104,25 @@ def explained_errors(verb: str, out_of_memory: NodeError) -> Iterator[None]:
 
 
 def _with_template(source: Source, trusted: bool) -> Source:
-    if source.model.render or source.folder is None or not has_template(source.folder):
-        return source
-    if not trusted:
-        return replace(source, has_unused_template=True)
-    return replace(source, model=replace(source.model, render=template_renderer(source.folder)))
+    model, folder, adapters = source.model, source.folder, source.adapters
+    has_one = any(has_template(each) for each in (folder, adapters) if each)
+    if folder and has_one and not (model.render and call_syntax(model.render)):
+        if trusted:
+            render = template_renderer(folder, adapters)
+            if model.render:
+                render = partial(_template_for_tools, model.render, render)
+            model = replace(model, render=render)
+        elif not model.render or "tools" in str(load_tokenizer(folder, adapters).chat_template):
+            source = replace(source, has_unused_template=True)
+    return replace(source, model=for_replies(model))
+
+
+def _template_for_tools(
+    trained: Renderer, template: Renderer, messages: Sequence[Message], tools: Sequence[str] = ()
+) -> str:
+    """Keep to the format of training, unless there are tools, which it cannot write."""
+    has_tools = tools or any(message.tool_calls for message in messages)
+    return (template if has_tools else trained)(messages, tools)
 
 
 def _from_export(path: Path, device: str) -> Source:
@@ -107,7 +134,7 @@ def _from_export(path: Path, device: str) -> Source:
         replace(model, open_session=lambda: _LocalSession(model.open_session(), lock, step)),
         opened.run or path.resolve().name,
         "local weights" if step is None else f"the weights of step {step:,}",
-        None if isinstance(opened, TextModel) else opened.folder,
+        *(() if isinstance(opened, TextModel) else (opened.folder, opened.adapters)),
     )
 
 
@@ -119,6 +146,7 @@ def _from_stages(stages: Stages) -> Source:
         model = replace(model, context=min(model.context, stages.context))
     else:
         model = byte_model(partial(SlidingSession, stages.session, stages.context + 1))
+        model = replace(model, has_logprobs=False)
     return Source(model, run.name, "through the run's stages, whose hosts can read prompts", folder)
 
 
@@ -133,6 +161,10 @@ class _LocalSession:
     def feed(self, tokens: Sequence[int]) -> Tensor:
         with self.lock:
             return self.inner.feed(tokens)
+
+    def feed_each(self, tokens: Sequence[int]) -> Tensor:
+        with self.lock:
+            return cast("ScoringSession", self.inner).feed_each(tokens)
 
     def close(self) -> None:
         self.inner.close()

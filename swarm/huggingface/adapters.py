@@ -42,11 +42,20 @@ _SEED: Final = 0
 """Shared even by peers with their own seeds: differently initialized factors cannot be averaged."""
 _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
 """`peft`'s names for the run's settings."""
-_OTHER_KINDS: Final = (
-    *("alpha_pattern", "layers_to_transform", "modules_to_save"),
-    *("rank_pattern", "target_parameters", "trainable_token_indices", "use_dora", "use_rslora"),
+_WITHOUT_EFFECT: Final = frozenset(
+    (
+        *("auto_mapping", "base_model_name_or_path", "fan_in_fan_out", "inference_mode"),
+        *("lora_dropout", "megatron_core", "peft_type", "peft_version", "qalora_group_size"),
+    )
 )
-"""Settings, off by default, with which the same matrices would mean something else."""
+"""Settings that do not change what loaded adapters compute."""
+_PLAIN: Final[dict[str, tuple[Any, ...]]] = {
+    "bias": ("none",),
+    "init_lora_weights": (True, "gaussian", "orthogonal"),  # others also change the base model
+    "revision": ("main",),
+    "task_type": ("CAUSAL_LM",),
+}
+"""The values that plain LoRA has. Every other setting, known or not, must be off."""
 
 
 @offline()
@@ -183,8 +192,11 @@ def save_adapters(
 def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     """Return the base model's directory and the adapters from `save_adapters` or `peft`. Raises DataError."""
     config = read_json(folder / ADAPTER_CONFIG)
-    if config.get("peft_type") != "LORA" or any(config.get(key) for key in _OTHER_KINDS):
-        raise DataError(f"the adapters in {folder} are of another kind: merge them with peft")
+    if setting := _other_kind(config):
+        raise DataError(
+            f"the adapters in {folder} are of another kind than plain LoRA ({setting[:64]!a} in"
+            f" {ADAPTER_CONFIG}): merge them with peft"
+        )
     try:
         lora = decode(LoraSpec, {ours: config.get(theirs) for theirs, ours in _KEYS.items()})
         named = str(config.get("base_model_name_or_path"))
@@ -203,6 +215,23 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
         for name, tensor in tensors.items()
     }
     return base, lora, adapters
+
+
+def _other_kind(config: Mapping[str, Any]) -> str:
+    """Return a setting with which the same matrices would mean something else, or ""."""
+    if config.get("peft_type") != "LORA":
+        return "peft_type"
+    unknown = (key for key in config if key not in _KEYS and key not in _WITHOUT_EFFECT)
+    plain: tuple[Any, ...] = (None, False, "", [], {})
+    # `0 == False`, but `layers_to_transform: 0` selects a layer.
+    return next(
+        (
+            k
+            for k in unknown
+            if type(config[k]) is int or config[k] not in (*plain, *_PLAIN.get(k, ()))
+        ),
+        "",
+    )
 
 
 @torch.no_grad()

@@ -6,8 +6,10 @@ space, so generation would run past stop sequences.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+import functools
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -24,6 +26,8 @@ class TokenCodec:
     start: int
     """The token that stands for an empty prompt."""
     skip_special_tokens: bool = True
+    shown: Mapping[int, str] = field(default_factory=dict)
+    """The special tokens that decoders keep anyway."""
 
     def encode(self, text: str, *, add_special_tokens: bool) -> list[int]:
         valid = text.encode("utf-8", "replace").decode()
@@ -37,6 +41,41 @@ class TokenCodec:
     def decoder(self, prompt: Sequence[int]) -> _TokenDecoder:
         return _TokenDecoder(self, prompt)
 
+    def token_bytes(self, token: int) -> bytes:
+        # Some decoders strip a space that opens the text, so decode the token twice in a row.
+        once, twice = (
+            self.tokenizer.decode([token], False),
+            self.tokenizer.decode([token] * 2, False),
+        )
+        if _INCOMPLETE not in once:
+            return str(twice.removeprefix(once) or once).encode()
+        name = str(self.tokenizer.id_to_token(token))
+        if fallback := re.fullmatch("<0x([0-9A-F]{2})>", name):
+            return bytes.fromhex(fallback[1])
+        alphabet = _byte_alphabet()
+        return (
+            bytes(map(alphabet.__getitem__, name))
+            if alphabet.keys() >= set(name)
+            else str(once).encode()
+        )
+
+    def showing(self, markups: Iterable[Sequence[str]]) -> TokenCodec:
+        added = self.tokenizer.get_added_tokens_decoder()
+        special = {token: each.content for token, each in added.items() if each.special}
+        used = [markup for markup in markups if any(text in markup[0] for text in special.values())]
+        markers = " ".join(marker for markup in used for marker in markup)
+        return replace(
+            self, shown={token: text for token, text in special.items() if text in markers}
+        )
+
+
+@functools.cache
+def _byte_alphabet() -> dict[str, int]:
+    """Map the characters in the tokens of a byte-level tokenizer to their bytes."""
+    from transformers.convert_slow_tokenizer import bytes_to_unicode
+
+    return {character: byte for byte, character in bytes_to_unicode().items()}
+
 
 class _TokenDecoder:
     def __init__(self, codec: TokenCodec, prompt: Sequence[int]) -> None:
@@ -44,6 +83,8 @@ class _TokenDecoder:
         self._restart(prompt)
 
     def step(self, token: int) -> str:
+        if marker := self._codec.shown.get(token):
+            return (self.flush() if self._held else "") + marker
         self._held.append(token)
         try:
             text: str | None = self._stream.step(self._codec.tokenizer, token)

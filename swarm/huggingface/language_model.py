@@ -41,6 +41,7 @@ def language_model(
         stops=frozenset(stop_tokens(folder, tokenizer, chat)),
         render=renderer_of(chat),
         processors=tuple(processors_of(folder)),
+        has_logprobs=False,
     )
 
 
@@ -56,11 +57,21 @@ class CachedSession:
         self._options: dict[str, Any] = {"logits_to_keep": 1} if "logits_to_keep" in known else {}
 
     def feed(self, tokens: Sequence[int]) -> Tensor:
+        return self._forward(tokens, self._options)[-1]
+
+    def feed_each(self, tokens: Sequence[int]) -> Tensor:
+        if self._cache in self._options and getattr(self._network, "_is_stateful", False):
+            # Some recurrent layers continue from their state only one token at a time.
+            return torch.stack([self.feed([token]) for token in tokens])
+        options = {name: value for name, value in self._options.items() if name == self._cache}
+        return self._forward(tokens, options)
+
+    def _forward(self, tokens: Sequence[int], options: dict[str, Any]) -> Tensor:
         ids = torch.tensor([tokens], device=device_of(self._network))
         with torch.no_grad():
-            output = self._network(input_ids=ids, use_cache=True, **self._options)
+            output = self._network(input_ids=ids, use_cache=True, **options)
         self._options[self._cache] = getattr(output, self._cache)
-        logits: Tensor = output.logits[0, -1]
+        logits: Tensor = output.logits[0]
         return logits
 
     def close(self) -> None:
@@ -76,12 +87,12 @@ def renderer_of(chat: ChatFormat | TurnsSpec | None) -> Renderer | None:
     return partial(render_prompt, chat)
 
 
-def template_renderer(folder: Path) -> Renderer:
-    """Return a renderer that executes the directory's Jinja template. Raises DataError."""
-    return partial(Template(load_tokenizer(folder)).write, prompt=True)
+def template_renderer(folder: Path, adapters: Path | None = None) -> Renderer:
+    """Return a renderer that executes the Jinja template of a model or its adapters. Raises DataError."""
+    return partial(Template(load_tokenizer(folder, adapters)).write, prompt=True)
 
 
-def _render_turns(turns: TurnsSpec, messages: Sequence[Message]) -> str:
+def _render_turns(turns: TurnsSpec, messages: Sequence[Message], tools: Sequence[str] = ()) -> str:
     text = turns.opening
     if messages[0].role == "system":
         text = turns.before_system + messages[0].content + turns.after_system

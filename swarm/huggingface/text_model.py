@@ -55,6 +55,7 @@ class TokenTextModel:
       stops: Additional stop tokens.
       processors: Logits processors from the model's generation config.
       folder: The tokenizer's directory.
+      adapters: The directory of the merged adapters, whose tokenizer files take precedence.
     """
 
     module: CausalLm
@@ -68,6 +69,7 @@ class TokenTextModel:
     stops: tuple[int, ...] = ()
     processors: tuple[Processor, ...] = ()
     folder: Path | None = None
+    adapters: Path | None = None
 
     def generate(
         self,
@@ -133,7 +135,9 @@ def open_folder(folder: Path) -> TokenTextModel:
         module = CausalLm(merged(network, lora, adapters))
     else:
         module = _load(base)
-    model = writer_of(module.eval(), base, chat=chat or turns)
+    model = writer_of(
+        module.eval(), base, chat=chat or turns, adapters=None if base == folder else folder
+    )
     return dataclasses.replace(
         model,
         run=str(about.get("run", "")),
@@ -150,10 +154,14 @@ def _load(folder: Path) -> CausalLm:
 
 
 def writer_of(
-    module: CausalLm, folder: Path, *, chat: ChatFormat | TurnsSpec | None = None
+    module: CausalLm,
+    folder: Path,
+    *,
+    chat: ChatFormat | TurnsSpec | None = None,
+    adapters: Path | None = None,
 ) -> TokenTextModel:
     """Wrap an already loaded model with its directory's tokenizer. Raises DataError."""
-    tokenizer = load_tokenizer(folder)
+    tokenizer = load_tokenizer(folder, adapters)
     turns = chat if isinstance(chat, TurnsSpec) else None
     return TokenTextModel(
         module,
@@ -167,4 +175,5 @@ def writer_of(
         stops=(*end_tokens(folder), *answer_ends(tokenizer, chat)),
         processors=tuple(processors_of(folder)),
         folder=folder,
+        adapters=adapters,
     )

@@ -14,6 +14,7 @@ from typing import Any, Final
 from murmura.swarm.data.chat.plain import plain_template
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.allowlist import allowed_tokenizer_config
+from murmura.swarm.huggingface.chat import TEMPLATE, has_template
 from murmura.swarm.huggingface.config import read_config
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import CONFIG, TOKENIZER, read_json
@@ -21,18 +22,27 @@ from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.tokenizer_limits import check_tokenizer
 
 _FILTERED: Final = ("tokenizer_config.json", "special_tokens_map.json")
-_LINKED: Final = (TOKENIZER, "chat_template.jinja")
+_LINKED: Final = (TOKENIZER, TEMPLATE)
 _CLASS: Final = re.compile(r"\w+Tokenizer(Fast)?|TokenizersBackend")
 
 
 @offline()
-def load_tokenizer(folder: Path) -> Any:
-    """Return the directory's `AutoTokenizer`. Its chat template is read, not run. Raises DataError."""
+def load_tokenizer(folder: Path, adapters: Path | None = None) -> Any:
+    """Return the directory's `AutoTokenizer`. Its chat template is read, not run. Raises DataError.
+
+    Args:
+      adapters: a directory whose tokenizer files take precedence.
+    """
     from transformers import AutoTokenizer
 
-    check_tokenizer(folder / TOKENIZER)
+    files = _files_in(folder)
+    if adapters is not None:
+        if has_template(adapters):  # the base model's file would override one in the settings
+            files.pop(TEMPLATE, None)
+        files |= _files_in(adapters)
+    check_tokenizer(files.get(TOKENIZER, folder / TOKENIZER))
     with tempfile.TemporaryDirectory(prefix="murmura-tokenizer-") as filtered, quietly():
-        _copy_allowed(folder, Path(filtered))
+        _copy_allowed(folder, files, Path(filtered))
         try:
             tokenizer = AutoTokenizer.from_pretrained(
                 filtered, local_files_only=True, trust_remote_code=False
@@ -44,17 +54,20 @@ def load_tokenizer(folder: Path) -> Any:
     return tokenizer
 
 
-def _copy_allowed(folder: Path, target: Path) -> None:
+def _files_in(folder: Path) -> dict[str, Path]:
+    return {name: folder / name for name in (*_FILTERED, *_LINKED) if (folder / name).is_file()}
+
+
+def _copy_allowed(folder: Path, files: dict[str, Path], target: Path) -> None:
     (target / CONFIG).write_text(json.dumps(read_config(folder)))
-    for name in _FILTERED:
-        if (folder / name).is_file():
-            settings = allowed_tokenizer_config(read_json(folder / name))
-            if (kind := settings.get("tokenizer_class")) and not _CLASS.fullmatch(str(kind)):
-                raise DataError(f"{folder / name}: {str(kind)[:64]!a} is not a tokenizer class")
-            (target / name).write_text(json.dumps(settings))
-    for name in _LINKED:
-        if (folder / name).is_file():
-            (target / name).symlink_to((folder / name).resolve())
+    for name, file in files.items():
+        if name in _LINKED:
+            (target / name).symlink_to(file.resolve())
+            continue
+        settings = allowed_tokenizer_config(read_json(file))
+        if (kind := settings.get("tokenizer_class")) and not _CLASS.fullmatch(str(kind)):
+            raise DataError(f"{file}: {str(kind)[:64]!a} is not a tokenizer class")
+        (target / name).write_text(json.dumps(settings))
 
 
 def start_tokens(tokenizer: Any) -> tuple[int, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import codecs
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import torch
@@ -44,6 +44,9 @@ class WindowSession:
             logits: Tensor = self._module(ids)
         return logits[0, -1]
 
+    def feed_each(self, tokens: Sequence[int]) -> Tensor:
+        return torch.stack([self.feed([token]) for token in tokens])
+
     def close(self) -> None:
         self._window = []
 
@@ -54,6 +57,15 @@ class _ByteCodec:
 
     def decoder(self, prompt: Sequence[int]) -> _ByteDecoder:
         return _ByteDecoder()
+
+    def decode(self, tokens: Sequence[int]) -> str:
+        return bytes(tokens).decode("utf-8", "replace")
+
+    def token_bytes(self, token: int) -> bytes:
+        return bytes([token])
+
+    def showing(self, markups: Iterable[Sequence[str]]) -> _ByteCodec:
+        return self
 
 
 class _ByteDecoder:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 from torch import Tensor
 
 from murmura.swarm.data.examples.example import Message
+from murmura.swarm.inference.tool_calls import CallSyntax
 
 Processor: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 """Maps the tokens so far (1, T) and logits (1, vocabulary) to new logits, as in `transformers`."""
-Renderer: TypeAlias = Callable[[Sequence[Message]], str]
-"""Returns the prompt for the next answer. Raises UnsupportedError."""
+
+
+class Renderer(Protocol):
+    def __call__(self, messages: Sequence[Message], tools: Sequence[str] = ()) -> str:
+        """Return the prompt for the next answer. Raises UnsupportedError."""
 
 
 class RequestError(Exception):
@@ -38,6 +42,13 @@ class Session(Protocol):
         """Free the cache."""
 
 
+class ScoringSession(Session, Protocol):
+    """A session of a model that `has_logprobs`."""
+
+    def feed_each(self, tokens: Sequence[int]) -> Tensor:
+        """Append tokens and return the logits after each of them, (len(tokens), vocabulary)."""
+
+
 class Decoder(Protocol):
     """Decodes a stream of tokens."""
 
@@ -57,6 +68,18 @@ class Codec(Protocol):
     def decoder(self, prompt: Sequence[int]) -> Decoder:
         """Return a decoder for the tokens that follow a prompt."""
 
+    def decode(self, tokens: Sequence[int]) -> str:
+        """Return the text of a whole sequence."""
+
+    def token_bytes(self, token: int) -> bytes:
+        """Return a token's UTF-8 in the middle of a text, even if the token is special."""
+
+    def showing(self, markups: Iterable[Sequence[str]]) -> Codec:
+        """Return a codec whose decoders keep the special tokens in these markers.
+
+        A markup counts only if its first marker has a special token.
+        """
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LanguageModel:
@@ -72,6 +95,10 @@ class LanguageModel:
     """None if the model only continues text."""
     processors: tuple[Processor, ...] = ()
     """From the model's generation config."""
+    calls: CallSyntax | None = None
+    """None if tools cannot be offered."""
+    has_logprobs: bool = True
+    """False if sessions return only the logits of the likeliest tokens."""
 
 
 class SlidingSession:

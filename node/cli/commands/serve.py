@@ -71,6 +71,9 @@ def command(
             "pass --api-key-file or --api-key",
         )
     source = load_source(**which)
+    if source.model.calls is None:
+        hint = " without --trust-chat-template" if source.has_unused_template else ""
+        click.echo(f"Offered tools are ignored{hint}.", err=True)
     import signal
 
     import trio

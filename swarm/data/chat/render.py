@@ -40,9 +40,9 @@ def render(chat: ChatFormat, conversation: Conversation) -> list[Rendered]:
     return [Rendered(text, tuple(spans.values())) for text, spans in found][::-1]
 
 
-def render_prompt(chat: ChatFormat, messages: Sequence[Message]) -> str:
+def render_prompt(chat: ChatFormat, messages: Sequence[Message], tools: Sequence[str] = ()) -> str:
     """Return the text that the model continues with its next answer. Raises UnsupportedError."""
-    return join(chat, lay_out(chat, adapt(chat, messages), (), "prompt"))[0]
+    return join(chat, lay_out(chat, adapt(chat, messages), tools, "prompt"))[0]
 
 
 def stop_texts(chat: ChatFormat) -> tuple[str, ...]:

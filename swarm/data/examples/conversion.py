@@ -10,7 +10,13 @@ from typing import Any
 
 from murmura.swarm.data.examples.example import Conversation, Example, Message
 from murmura.swarm.data.examples.layout import Layout, key_of
-from murmura.swarm.data.examples.messages import NOT_TEXT, messages_in, tools_in, transcript_in
+from murmura.swarm.data.examples.messages import (
+    NOT_TEXT,
+    messages_in,
+    tools_in,
+    transcript_in,
+    with_one_system,
+)
 from murmura.swarm.data.examples.passages import passages_of
 from murmura.swarm.data.examples.row import RowError, is_false, items_of, structured, text_of
 
@@ -166,8 +172,7 @@ class Conversion:
             raise RowError("empty answer")
         if messages[-len(turns) :] != turns:
             self.notes.append("system message moved to the start")
-        system = _joined(dict.fromkeys(m.content for m in messages if m.role == "system"))
-        return (Message("system", system), *turns) if system else tuple(turns)
+        return with_one_system(messages)
 
 
 def _alternatives(value: Any) -> list[Any] | None:

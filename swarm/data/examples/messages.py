@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from murmura.swarm.data.examples.example import Message, Role, ToolCall
@@ -57,6 +57,13 @@ def tools_in(cell: Any) -> tuple[str, ...]:
     return tuple(text_of({"type": "function", "function": function}) for function in functions)
 
 
+def with_one_system(messages: Sequence[Message]) -> tuple[Message, ...]:
+    """Merge the distinct system messages into one at the start, or into none if they are blank."""
+    texts = dict.fromkeys(m.content for m in messages if m.role == "system" and m.content.strip())
+    system = [Message("system", "\n\n".join(texts))] if texts else []
+    return (*system, *(message for message in messages if message.role != "system"))
+
+
 def _first(item: Mapping[str, Any], *keys: str) -> Any:
     return next((item[key] for key in keys if item.get(key) not in (None, "", [])), None)
 
@@ -89,7 +96,7 @@ def _message(item: Any, note: Callable[[str], None]) -> Message:
         content or text_of(item.get("refusal")),
         masked=is_false(weight),
         reasoning=text_of(_first(item, "reasoning_content", "reasoning", "thinking")) or thinking,
-        tool_calls=tuple(_call(structured(call)) for call in items_of(calls)),
+        tool_calls=tuple(call_in(structured(call)) for call in items_of(calls)),
     )
 
 
@@ -126,7 +133,8 @@ def _function(item: Any, what: str) -> dict[str, Any]:
     return {key: value for key, value in function.items() if key != "type"}
 
 
-def _call(item: Any) -> ToolCall:
+def call_in(item: Any) -> ToolCall:
+    """Return a call in OpenAI's form, or one that is only a name and arguments."""
     function = _function(item, "call")
     arguments = structured(_first(function, "arguments", "parameters", "args") or {})
     if not isinstance(arguments, dict):

@@ -1,49 +1,33 @@
 """`murmura serve`'s API, through the official client."""
 
+import json
 import socket
 import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
 
 import openai
 import pytest
-import trio
 
-from murmura.node.host.http_address import parse_address
 from murmura.node.http.listener import CONNECTIONS_MAX
-from murmura.node.http.openai_api import serve_api
-from murmura.node.http.server import listen
 from murmura.node.serving.scheduler import Scheduler
 from tests.node.serving.scripted import ANSWER, Scripted
+from tests.node.serving.server import served
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.filterwarnings("ignore:deprecated$")  # the client's `completions`
 HELLO = {"model": "any", "messages": [{"role": "user", "content": "Hello"}]}
+TOOL = {"type": "function", "function": {"name": "clock"}}
 
 
 @contextmanager
 def serving(script, scheduler, api_key=""):
-    started = Future()
-
-    async def main():
-        listener, address = await listen(parse_address("0"), option="--listen")
-        with trio.CancelScope() as scope:
-            started.set_result((address, scope, trio.lowlevel.current_trio_token()))
-            await serve_api(listener, script.model, scheduler, name="letters", api_key=api_key)
-
-    with ThreadPoolExecutor() as pool:
-        server = pool.submit(trio.run, main)
-        address, scope, token = started.result(PATIENCE_S)
+    with served(script.model, scheduler, api_key) as client:
         try:
-            with openai.OpenAI(
-                base_url=f"http://{address}/v1", api_key="key", max_retries=0, timeout=PATIENCE_S
-            ) as client:
-                yield client
+            yield client
         finally:
             script.tokens.release(100)
-            token.run_sync_soon(scope.cancel)
-            server.result()
     assert (script.open, scheduler.admitted) == (set(), 0)
 
 
@@ -131,20 +115,50 @@ def test_messages_may_have_parts(client, script):
     assert script.prompts == ["Be brief.\nHello"]
 
 
+def test_system_messages_are_merged_as_in_training(client, script):
+    roles = {"A": "system", " ": "system", "Hello": "user", "B": "developer"}
+    messages = [{"role": role, "content": text} for text, role in roles.items()]
+    for some in (messages, messages[1:3]):
+        client.chat.completions.create(model="", messages=some)
+    assert script.prompts == ["A\n\nB\nHello", "Hello"]
+
+
+@pytest.mark.parametrize("choice", ["auto", "none"])
+def test_a_model_without_tools_answers_an_offer_in_text(client, script, choice):
+    found = client.chat.completions.create(**HELLO, tools=[TOOL], tool_choice=choice)
+    assert (found.choices[0].message.content, script.prompts) == (ANSWER, ["Hello"])
+
+
+def test_batches_and_log_probabilities_are_bounded(client):
+    assert len(client.completions.create(model="", prompt=["a"] * 20, max_tokens=1).choices) == 20
+    with refused(openai.BadRequestError, "at most 128 choices"):
+        client.completions.create(model="", prompt=["a"] * 65, n=2)
+    with refused(openai.BadRequestError, "at most 1,048,576 log probabilities"):
+        client.completions.create(model="", prompt=["a" * 9999] * 9, echo=True, logprobs=20)
+
+
 @pytest.mark.parametrize(
     ("body", "problem"),
     [
         ({"messages": []}, "'param': 'messages'"),
         ({"messages": [{"role": "robot", "content": "a"}]}, "role"),
-        ({"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}, "content"),
+        ({"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}, "images, audio"),
         ({"messages": [{"role": "user", "content": "a" * 20_000}]}, "context_length_exceeded"),
         ({"max_tokens": 10**9}, "context_length_exceeded"),
+        ({"max_tokens": 10**9}, "This model's maximum context length is"),
         ({"max_tokens": 0}, "'param': 'max_tokens'"),
         ({"temperature": "hot"}, "'param': 'temperature'"),
         ({"temperature": 10**400}, "'param': 'temperature'"),
         ({"logit_bias": {"a": 1}}, "token IDs"),
         ({"logit_bias": {"256": 1}}, "token IDs"),
-        ({"tools": [{}]}, "tools: is not supported"),
+        ({"messages": [{"role": "system", "content": ""}]}, "at least one message"),
+        ({"messages": [{"role": "tool", "content": "3"}]}, "the messages have tool calls"),
+        ({"messages": [{"role": "assistant", "tool_calls": [{}]}]}, "malformed tool call"),
+        ({"tools": [{}]}, "must be a function with a name"),
+        ({"tools": [TOOL], "tool_choice": "required"}, "forcing a call"),
+        ({"tools": [TOOL], "tool_choice": TOOL}, "forcing a call"),
+        ({"top_logprobs": 2}, "requires `logprobs: true`"),
+        ({"logprobs": True, "top_logprobs": 21}, "'param': 'top_logprobs'"),
     ],
 )
 def test_bad_requests_are_refused_before_streaming(client, body, problem):
@@ -224,3 +238,24 @@ def test_other_names_and_origins_need_a_key(client, script, scheduler, headers):
         with refused(openai.AuthenticationError, "invalid_api_key"):
             guarded.chat.completions.create(**HELLO)
         assert guarded.with_options(api_key="secret").models.list(extra_headers=headers).data
+
+
+def test_web_pages_are_allowed_only_with_a_key(client, script, scheduler):
+    def ask(client, method, **headers):
+        with closing(
+            HTTPConnection(client.base_url.host, client.base_url.port, PATIENCE_S)
+        ) as http:
+            body = json.dumps(HELLO | {"stream": True}) if method == "POST" else None
+            http.request(
+                method, "/v1/chat/completions", body, {"Origin": "http://a.example", **headers}
+            )
+            with http.getresponse() as response:
+                response.read()
+                names = (f"Access-Control-Allow-{name}" for name in ("Origin", "Headers"))
+                return response.status, *map(response.getheader, names)
+
+    assert ask(client, "OPTIONS") == (403, None, None)
+    with serving(script, scheduler, api_key="secret") as guarded:
+        assert ask(guarded, "OPTIONS") == (204, "*", "Authorization, *")
+        assert ask(guarded, "POST") == (401, "*", None)
+        assert ask(guarded, "POST", Authorization="Bearer secret") == (200, "*", None)

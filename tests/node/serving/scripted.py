@@ -1,6 +1,8 @@
-"""A byte model whose answer and timing a test controls."""
+"""Models whose answers and timing a test controls."""
 
 import threading
+from dataclasses import replace
+from types import SimpleNamespace
 
 import torch
 
@@ -19,6 +21,27 @@ class Scripted:
         self.prompts, self.open = [], set()
         self.tokens = threading.Semaphore(10**6)
         """Each token takes one permit."""
+
+
+class Reciter:
+    """Has a real model's tokenizer and format, and writes the next of `answers` and a stop token."""
+
+    def __init__(self, model):
+        self.model = replace(model, open_session=self._open, context=10_000)
+        self.answers, self.prompts = [], []
+
+    def _open(self):
+        model, fed = self.model, []
+        tokens = model.codec.encode(self.answers.pop(0), add_special_tokens=False)
+        tokens.append(min(model.stops))
+
+        def feed(new):
+            if not fed:
+                self.prompts.append(model.codec.tokenizer.decode(new, skip_special_tokens=False))
+            fed.append(new)
+            return 1000.0 * (torch.arange(model.vocabulary) == tokens[len(fed) - 1])
+
+        return SimpleNamespace(step=None, feed=feed, close=lambda: None)
 
 
 class _Session:

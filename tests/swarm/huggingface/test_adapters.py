@@ -14,6 +14,7 @@ from murmura.node.history.model_card import write_credits
 from murmura.protocols.run import HuggingFaceSpec, OptimizerSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.examples.example import Message
 from murmura.swarm.export.huggingface.saving import save_folder
 from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG
 from murmura.swarm.huggingface.network import build_whole
@@ -22,6 +23,8 @@ from murmura.swarm.huggingface.text_model import open_folder
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.task import open_task
 from murmura.swarm.models.registry import build_stage
+from tests.node.serving.server import opened
+from tests.swarm.huggingface.families import write_family
 from tests.swarm.huggingface.folders import make_folder, transformers, write_letters
 from tests.swarm.huggingface.test_network import TOKENS, run_with, spec_of
 
@@ -145,6 +148,11 @@ def test_only_matrices_of_a_model_with_weights_have_adapters(tmp_path: Path) -> 
     [
         ({"base_model_name_or_path": "somebody/model"}, "not on this machine"),
         ({"use_dora": True}, "another kind"),
+        ({"init_lora_weights": "pissa"}, "another kind.*init_lora_weights"),
+        ({"init_lora_weights": "olora"}, "another kind"),
+        ({"alora_invocation_tokens": [5]}, "another kind"),
+        ({"layers_to_transform": 0}, "another kind"),
+        ({"invented_next_year": True}, "another kind"),
         ({"r": "many"}, "cannot be read"),
     ],
 )
@@ -160,3 +168,19 @@ def test_adapters_that_cannot_be_used_are_refused(
     (path / ADAPTER_CONFIG).write_text(json.dumps(config | change))
     with pytest.raises(DataError, match=says):
         open_folder(path)
+
+
+@pytest.mark.parametrize("file", ["chat_template.jinja", "tokenizer_config.json"])
+def test_foreign_adapters_compute_as_in_peft_and_use_their_own_template(tmp_path, file):
+    import peft
+
+    base, path = write_family("smollm2", tmp_path / "base"), tmp_path / "adapters"
+    (base / "chat_template.jinja").write_text("base")
+    config = peft.LoraConfig(target_modules="all-linear", init_lora_weights=False, lora_dropout=0.1)
+    tuned = peft.get_peft_model(transformers.AutoModelForCausalLM.from_pretrained(base), config)
+    tuned.eval().save_pretrained(path)
+    (path / file).write_text("own" if file.endswith("jinja") else '{"chat_template": "own"}')
+    model = opened(path)
+    assert model.render([Message("user", "Hello")]) == "own"
+    expected = tuned(torch.tensor([[5, 6, 7]])).logits[0, -1]
+    torch.testing.assert_close(model.open_session().feed([5, 6, 7]), expected, atol=1e-4, rtol=0)
