@@ -71,6 +71,7 @@ class Choices:
     chat_template: bool = True
     encoding: str = ""
     subset: str = ""
+    split: str = ""
     column: str = ""
     prompt_column: tuple[str, ...] = ()
     answer_column: str = ""
@@ -206,6 +207,7 @@ def _data_options(pattern: str, choices: Choices) -> ExamplesSpec:
         "sha256": "0" * 64,
         "encoding": choices.encoding,
         "subset": choices.subset,
+        "train_split": choices.split,
         "column": choices.column,
         "columns": {role: getattr(choices, f"{role}_column") for role in roles},
     }

@@ -77,6 +77,7 @@ class NodeConfig:
     """The model's directory on this machine, if the run file names another."""
     encoding: Annotated[str, Size(0, 32)] = ""
     subset: _Column = ""
+    split: _Column = ""
     column: _Column = ""
     prompt_column: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
     answer_column: _Column = ""

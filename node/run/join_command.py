@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,9 +13,9 @@ from murmura.node.run.file_places import TEXT, who_gets
 from murmura.node.run.membership import Membership
 from murmura.protocols.run import DocumentsSpec, ExamplesSpec, RunSpec
 from murmura.protocols.shown import shown
+from murmura.swarm.data.examples.hub import SNAPSHOT
 from murmura.swarm.data.places import is_within
 
-_HUB_DOWNLOAD: Final = re.compile(r".*/datasets--([\w.-]+?)--([\w.-]+)/snapshots/[0-9a-f]+")
 _OWN_DATA: Final = "YOUR_DATA"
 
 
@@ -49,7 +48,8 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
     can_share = isinstance(run.data, DocumentsSpec)
     if can_share and _is_served(membership, config):
         return JoinCommand(note=who_gets(private=private))
-    word = _shell_word(place, has_subset=bool(getattr(run.data, "subset", ""))) or "PATH"
+    is_part = any(getattr(run.data, key, "") for key in ("subset", "train_split"))
+    word = _shell_word(place, is_part=is_part) or "PATH"
     note = f"this node does not share the run's data: each member needs a copy, and replaces {word} with its path"
     if can_share and config.train:
         note += (
@@ -74,12 +74,12 @@ def _is_served(membership: Membership, config: NodeConfig) -> bool:
     return config.train and (config.share_text or was_downloaded)
 
 
-def _shell_word(place: str, *, has_subset: bool) -> str:
+def _shell_word(place: str, *, is_part: bool) -> str:
     """Return a form that works here, and on machines with a copy under the same name."""
     if not place:
         return ""
-    if not has_subset and (hub := _HUB_DOWNLOAD.fullmatch(place)):
-        return "/".join(hub.groups())
+    if not is_part and (hub := SNAPSHOT.fullmatch(place)):
+        return "{}/{}@{}".format(*hub.groups())
     path = Path(shown(place)).expanduser()
     with suppress(OSError, ValueError):
         path = path.relative_to(Path.cwd()) if path != Path.cwd() else path

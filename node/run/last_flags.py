@@ -22,7 +22,7 @@ _FILE: Final = "flags.json"
 _ORIGIN: Final = "last start"
 _STORED_ELSEWHERE: Final = (
     *("run", "join", "bootstrap", "private", "data", "data_folders", "model"),
-    *("encoding", "subset", "column"),
+    *("encoding", "subset", "split", "column"),
     *("prompt_column", "answer_column", "system_column", "messages_column"),
 )
 _OF_ONE_START: Final = (

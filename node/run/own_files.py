@@ -23,12 +23,13 @@ _ROLES: Final = ("prompt", "answer", "system", "messages")
 def reading_options(config: NodeConfig, run: RunSpec | None = None) -> LocalFiles | None:
     """Return the settings that say how files are read, if there are any. Raises ConfigError."""
     table: dict[str, Any] = {key: getattr(config, key) for key in ("encoding", "subset", "column")}
+    table["train_split"] = config.split
     columns = {role: getattr(config, f"{role}_column") for role in _ROLES}
     if not any((table | columns).values()):
         return None
     if run is not None and not run.has_own_data:
         raise ConfigError(
-            "this run's file defines its columns, subset and encoding",
+            "this run's file defines its columns, subset, split and encoding",
             "pass these options to `murmura new`; members choose their own only in a run from"
             " `murmura new PATH --own-data`",
         )

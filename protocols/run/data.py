@@ -115,7 +115,7 @@ class ExamplesSpec(DocumentsSpec):
     The hash covers the examples and their given splits (`swarm.data.examples.prepared`).
     """
 
-    ADDED: ClassVar[tuple[str, ...]] = ("split",)
+    ADDED: ClassVar[tuple[str, ...]] = ("split", "train_split")
     LOCAL: ClassVar[tuple[str, ...]] = ("pattern",)
 
     kind: Literal["examples"]  # type: ignore[assignment]  # as above
@@ -130,6 +130,8 @@ class ExamplesSpec(DocumentsSpec):
     columns: ColumnsSpec = field(default_factory=ColumnsSpec)
     subset: _Column = ""
     """The configuration to read, in a dataset that has several."""
+    train_split: _Column = ""
+    """The dataset's split to train on, or `all`. Empty: those that are named for training."""
     chat: ChatFormat | None = None
     """Required if there are conversations."""
     skip: Annotated[tuple[Natural, ...], Size(0, SKIP_MAX)] = ()
@@ -148,7 +150,14 @@ class ExamplesSpec(DocumentsSpec):
 class LocalFiles:
     """Where a member's own data is and how it is read, with the keys of `ExamplesSpec`."""
 
-    LOCAL: ClassVar[tuple[str, ...]] = ("pattern", "encoding", "subset", "column", "columns")
+    LOCAL: ClassVar[tuple[str, ...]] = (
+        "pattern",
+        "encoding",
+        "subset",
+        "train_split",
+        "column",
+        "columns",
+    )
 
     pattern: Annotated[str, Size(0, 4096)] = field(default="", compare=False)
     """A file, directory or glob on this machine. Neither hashed nor sent."""
@@ -156,6 +165,8 @@ class LocalFiles:
     """Encoding of this member's non-Unicode files."""
     subset: _Column = field(default="", compare=False)
     """The configuration to read, if this member's dataset has several."""
+    train_split: _Column = field(default="", compare=False)
+    """The split of this member's dataset to train on."""
     column: _Column = field(default="", compare=False)
     """A column of this member's tables to read as plain text."""
     columns: ColumnsSpec | None = field(default=None, compare=False)

@@ -10,6 +10,7 @@ from contextlib import closing
 from typing import Any, BinaryIO, Final
 
 from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.number_formats import formatted
 from murmura.swarm.data.parsers import missing_package
 
 _BATCH_ROWS: Final = 64
@@ -47,7 +48,10 @@ def _plain(value: Any) -> Any:
 
 
 def read_xlsx_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
-    """Yield [sheet name, row number, cells] for the visible sheets, with formulas' saved results."""
+    """Yield [sheet name, row number, cells] for the visible sheets, with formulas' saved results.
+
+    A cell is its value as text, and its text with the number format if that is understood.
+    """
     try:
         import openpyxl
     except ImportError as error:
@@ -58,9 +62,17 @@ def read_xlsx_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
             if sheet.sheet_state != "visible":
                 continue
             sheet.reset_dimensions()  # some writers understate them, which would drop rows
-            for number, row in enumerate(sheet.values, 1):
-                if any(cells := [_cell_text(value) for value in row]):
+            for number, row in enumerate(sheet.rows, 1):
+                cells = [(_cell_text(cell.value), _shown(cell)) for cell in row]
+                if any(text for text, _ in cells):
                     yield json.dumps([sheet.title, number, cells])
+
+
+def _shown(cell: Any) -> str | None:
+    try:
+        return formatted(cell.value, cell.number_format or "")
+    except IndexError:  # the file lacks the cell's style
+        return None
 
 
 def _cell_text(value: Any) -> str:

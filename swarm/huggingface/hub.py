@@ -9,6 +9,7 @@ from typing import Final
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.hub_errors import explained
 from murmura.swarm.huggingface.extra import needs_extra
 from murmura.swarm.huggingface.folder import (
     CONFIG,
@@ -47,9 +48,8 @@ def download(name: str) -> Path:
     except Exception as error:  # raised by several libraries and the network
         if cached := find_fetched(name):  # it may lack the optional files
             return cached
-        said = (str(error).strip() or type(error).__name__).splitlines()[0]
         raise DataError(
-            f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {said[:300]}"
+            f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {explained(error)}"
         ) from error
 
 

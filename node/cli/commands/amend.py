@@ -186,7 +186,8 @@ def _request(given: dict[str, Any], chain: Chain, daemon: Daemon | None) -> Requ
     if "context" in given and "data" not in given:
         raise click.UsageError("--context requires --data")
     if given.get("data"):
-        place = data_on_disk(given["data"], getattr(chain.run.data, "subset", ""))
+        chosen = (getattr(chain.run.data, key, "") for key in ("subset", "train_split"))
+        place = data_on_disk(given["data"], *chosen)
         given["data"] = str(Path(place).expanduser().absolute())
     for name in given.keys() & _PEER_OPTIONS:
         ids = (daemon("resolve", peer=p)["peer_id"] if daemon else p for p in given[name])

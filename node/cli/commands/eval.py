@@ -174,11 +174,14 @@ def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
     """Return where DATA is and how it is read, after fetching a Hub dataset. Raises ConfigError."""
     columns = {role: options[f"{role}_column"] for role in _ROLES}
     table = {key: options[key] for key in ("encoding", "subset", "column")}
+    table["train_split"] = options["split"]
     if data is None:
         if any((table | columns).values()):
-            raise click.UsageError("columns, --subset and --encoding apply only to DATA")
+            raise click.UsageError("columns, --subset, --split and --encoding apply only to DATA")
         return None
-    table["pattern"] = str(Path(data_on_disk(data, options["subset"])).expanduser())
+    table["pattern"] = str(
+        Path(data_on_disk(data, options["subset"], options["split"])).expanduser()
+    )
     if not names_any(table["pattern"]):
         raise ConfigError(
             f"there are no files at {shown(data)}",

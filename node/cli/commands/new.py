@@ -316,14 +316,14 @@ def _is_current(run_file: Path) -> bool:
     return True
 
 
-def data_on_disk(place: str, subset: str = "") -> str:
+def data_on_disk(place: str, subset: str = "", split: str = "") -> str:
     """Return the location of the data, after fetching a Hugging Face Hub dataset. Raises ConfigError."""
     from murmura.node.errors import ConfigError
     from murmura.swarm.data.errors import DataError
     from murmura.swarm.data.examples.hub import locate
 
     try:
-        return locate(place, subset=subset)
+        return locate(place, subset=subset, split=split, say=_say)
     except DataError as error:
         raise ConfigError(str(error)) from error
 
@@ -341,7 +341,11 @@ def run_file_for(place: str, *, name: str = "", model: str = "", **options: Any)
         name = name or f"shared-{secrets.token_hex(3)}"
     name = name or name_of(str(Path(place).expanduser().absolute()))
     # The path is absolute because a service runs in another working directory.
-    pattern = Path(data_on_disk(place, options.get("subset", ""))).expanduser().absolute()
+    pattern = (
+        Path(data_on_disk(place, options.get("subset", ""), options.get("split", "")))
+        .expanduser()
+        .absolute()
+    )
     choices = Choices(name=name, model=model_on_disk(model), **options)
     return create_run_file(str(pattern), choices, _say)
 

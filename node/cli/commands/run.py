@@ -48,6 +48,7 @@ _SETTINGS = {
         "system_column": ("NAME", "Column with the system prompt."),
         "messages_column": ("NAME", "Column with a list of messages."),
         "subset": ("NAME", "Configuration of a dataset that has several."),
+        "split": ("NAME", "Split of the dataset to train on, or `all`."),
         "encoding": ("NAME", "Encoding of non-Unicode files, e.g. cp1252."),
     },
     "Compute": {
@@ -155,10 +156,16 @@ def _own_copy(config: NodeConfig, text: str) -> str:
     from murmura.node.run.file import written_data_key
     from murmura.swarm.data.errors import DataError
     from murmura.swarm.data.examples.card import SubsetError
-    from murmura.swarm.data.examples.hub import locate
+    from murmura.swarm.data.examples.hub import SNAPSHOT, locate
 
+    source = SNAPSHOT.fullmatch(written_data_key(config, "pattern"))
+    is_source = source and text == f"{source[1]}/{source[2]}" and not Path(text).parent.is_dir()
     try:
-        return locate(text, subset=config.subset or written_data_key(config, "subset"))
+        return locate(
+            f"{text}@{source[3]}" if source and is_source else text,
+            subset=config.subset or written_data_key(config, "subset"),
+            split=config.split or written_data_key(config, "train_split"),
+        )
     except DataError as error:
         if isinstance(error, SubsetError) and not config.run:
             raise ConfigError(

@@ -5,7 +5,9 @@ from __future__ import annotations
 import hashlib
 import io
 import os
+from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, cast
 
@@ -24,16 +26,36 @@ class ExamplesMismatchError(DataError):
 
 
 def run_records(spec: ExamplesSpec, path: str = "") -> Iterator[Record]:
-    """Yield the examples at `path` or the run file's pattern. Raises DataError, at the end for a wrong hash."""
-    place = path or spec.pattern
-    if not place:
-        raise DataError(f"this run's data is not on this machine: point {DATA_SETTING} at it")
+    """Yield the examples at `path` or the run file's pattern. Raises DataError, possibly at the end."""
+    place = _place(spec, path)
     if _is_prepared(Path(place), spec):
         with Path(place).open("rb") as file:
             yield from read_prepared(file)
-        return
+    else:
+        yield from _verified(spec, place, earlier=_needs_earlier_reader(spec, place))
+
+
+def _place(spec: ExamplesSpec, path: str) -> str:
+    if not (place := path or spec.pattern):
+        raise DataError(f"this run's data is not on this machine: point {DATA_SETTING} at it")
+    return place
+
+
+def _needs_earlier_reader(spec: ExamplesSpec, place: str) -> bool:
+    """Find the version of the reader that gives the run's hash. Raises DataError if none does."""
+    try:
+        deque(_verified(spec, place, earlier=False), maxlen=0)
+    except DataError:
+        with suppress(DataError):
+            deque(_verified(spec, place, earlier=True), maxlen=0)
+            return True
+        raise
+    return False
+
+
+def _verified(spec: ExamplesSpec, place: str, *, earlier: bool) -> Iterator[Record]:
     digest, report = hashlib.sha256(), Report()
-    for record in read_records(place, spec, report):
+    for record in read_records(place, spec, report, earlier=earlier):
         digest.update(line_of(record))
         yield record
     if digest.hexdigest() != spec.sha256:
@@ -84,7 +106,9 @@ def save_prepared(
 def text_mismatch(spec: DataSpec, path: str = "") -> str:
     """Return why the files are not the run's text. Empty if they are, and for other kinds of data."""
     try:
-        if isinstance(spec, TextSpec):
+        if isinstance(spec, ExamplesSpec) and not _is_prepared(Path(_place(spec, path)), spec):
+            _needs_earlier_reader(spec, _place(spec, path))
+        elif isinstance(spec, TextSpec):
             with Path(os.devnull).open("wb") as nowhere:
                 write_prepared(spec, nowhere, path=path)
     except DataError as error:

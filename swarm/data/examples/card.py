@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from itertools import islice
 from pathlib import Path
@@ -26,28 +27,35 @@ class SubsetError(DataError):
     """One of the dataset's subsets must be chosen."""
 
 
-def declared_files(card: Path, names: Sequence[str], subset: str) -> dict[str, str] | None:
-    """Map the subset's files to their split's name, or to "" if the card gives none.
+@dataclass(frozen=True, slots=True)
+class Declared:
+    """What a card says about one subset. A split's name is "" if the card gives none."""
 
-    Returns None for a card without configs. Raises DataError.
-    """
+    files: dict[str, str]
+    """The split of each file."""
+    unmatched: dict[str, str]
+    """For each incomplete split, a pattern that matches no file."""
+    field: str
+    """The key of a JSON file that holds the rows."""
+
+
+def declared_files(card: Path, names: Sequence[str], subset: str) -> Declared | None:
+    """Return None for a card without configs. Raises DataError."""
     configs = _configs(card)
     if not configs:
         return None
-    patterns = list(islice(_patterns(_chosen(configs, subset)), _PATTERNS_MAX + 1))
+    config = _chosen(configs, subset)
+    patterns = list(islice(_patterns(config), _PATTERNS_MAX + 1))
     if len(patterns) > _PATTERNS_MAX:
         raise DataError(f"{CARD} lists more than {_PATTERNS_MAX:,} data files")
-    files: dict[str, str] = {}
+    declared = Declared({}, {}, _string(config.get("field", "")))
     for split, pattern in patterns:
         matches = [name for name in names if _matches(name, pattern)]
         if not matches:
-            hint = f": download the subset {subset!r}" if subset else ""
-            raise DataError(
-                f"{CARD} lists {listed([pattern])}, which matches no supported file{hint}"
-            )
+            declared.unmatched.setdefault(split, pattern)
         for name in matches:
-            files.setdefault(name, split)
-    return files
+            declared.files.setdefault(name, split)
+    return declared
 
 
 def _configs(card: Path) -> dict[str, dict[str, Any]]:

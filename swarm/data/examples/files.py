@@ -31,9 +31,9 @@ _ESCAPED_BYTE: Final = re.compile("[\udc80-\udcff]")
 
 
 def read_file(
-    path: Path, parser: Parser, layouts: Layouts, encoding: str
+    path: Path, parser: Parser, layouts: Layouts, encoding: str, *, earlier: bool = False
 ) -> Generator[Row | Passage]:
-    """Yield the file's content. Raises UnreadableError."""
+    """Yield the file's content; `earlier` is as for `read_records`. Raises UnreadableError."""
     try:
         with opened(path) as file:
             head = file.read(HEAD_BYTES)
@@ -45,7 +45,11 @@ def read_file(
         elif form == "xlsx":
             with closing(parser.pieces(path, "xlsx-rows")) as pieces:
                 for sheet, rows in groupby(map(json.loads, pieces), key=lambda row: row[0]):
-                    yield from sheet_rows(sheet, ((n, cells) for _, n, cells in rows), layouts)
+                    texts = (
+                        (number, [raw if earlier else shown or raw for raw, shown in cells])
+                        for _, number, cells in rows
+                    )
+                    yield from sheet_rows(sheet, texts, layouts)
         elif form in READERS:
             with closing(parser.pieces(path, form, encoding=encoding)) as pieces:
                 yield from passages_of(_with_line_feeds(pieces))
@@ -55,8 +59,10 @@ def read_file(
                     form = _sniffed(stream, layouts)
                 if form == "plain":
                     yield from passages_of(plain_blocks(stream))
+                elif form == "csv":
+                    yield from csv_rows(stream, layouts)
                 else:
-                    yield from (csv_rows if form == "csv" else json_rows)(stream, layouts)
+                    yield from json_rows(stream, layouts, transposes=not earlier)
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise UnreadableError("is damaged or truncated") from error
     except OSError as error:

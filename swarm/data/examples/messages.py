@@ -17,7 +17,7 @@ _ROLES: Final[Mapping[str, Role]] = {
     **dict.fromkeys(("assistant", "gpt", "chatgpt", "model", "bot", *_CALL_ROLES), "assistant"),
     **dict.fromkeys(("tool", "function", "observation", "function_response", "ipython"), "tool"),
 }
-_CONTENT: Final = ("content", "value", "text", "parts")
+CONTENT_KEYS: Final = ("content", "value", "text", "parts")
 _SPEAKER: Final = re.compile(r"(?:\A\s*|\n\n)(Human|Assistant): ?")
 
 
@@ -26,7 +26,7 @@ def is_message(value: Any) -> bool:
     return (
         isinstance(value, dict)
         and ("role" in value or "from" in value)
-        and any(key in value for key in (*_CONTENT, "tool_calls", "function_call"))
+        and any(key in value for key in (*CONTENT_KEYS, "tool_calls", "function_call"))
     )
 
 
@@ -77,7 +77,7 @@ def _message(item: Any, note: Callable[[str], None]) -> Message:
     if _first(item, "images", "audio"):
         raise RowError(NOT_TEXT)
     role = _ROLES[speaker]
-    body = next((item[key] for key in _CONTENT if item.get(key) is not None), None)
+    body = next((item[key] for key in CONTENT_KEYS if item.get(key) is not None), None)
     if role == "tool":
         return Message(role, _result(body), tool_call_id=text_of(item.get("tool_call_id")))
     calls = _first(item, "tool_calls", "function_call")

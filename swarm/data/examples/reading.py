@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
@@ -13,18 +13,22 @@ from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DATA_SETTING, DataError, UnreadableError
 from murmura.swarm.data.examples.card import CARD
 from murmura.swarm.data.examples.conversion import Conversion
+from murmura.swarm.data.examples.dialects import standardized
 from murmura.swarm.data.examples.example import Passage, Record
 from murmura.swarm.data.examples.files import read_file
 from murmura.swarm.data.examples.layout import Layouts
+from murmura.swarm.data.examples.numbering import with_chosen_texts
 from murmura.swarm.data.examples.prepared import line_of, parse_line
 from murmura.swarm.data.examples.report import Report, listed
-from murmura.swarm.data.examples.row import Row, RowError
-from murmura.swarm.data.examples.selection import select
-from murmura.swarm.data.examples.splits import Split, split_named
+from murmura.swarm.data.examples.row import Row, RowError, text_of
+from murmura.swarm.data.examples.selection import EVERYTHING, Selection, is_run_file, select
+from murmura.swarm.data.examples.splits import Split, split_mentioned, split_named, suffix_of
 from murmura.swarm.data.parser_process import Parser
 from murmura.swarm.data.places import files_of, ordered, taken_literally
 from murmura.swarm.data.tables import ROWS_WITHOUT
 
+_HELD_OUT: Final = ("validation", "test")
+_ALL: Final = f"use everything with `--split {EVERYTHING}`"
 _PURPOSES: Final = {
     "train": "training",
     "validation": "validation",
@@ -32,8 +36,14 @@ _PURPOSES: Final = {
 }
 
 
-def read_records(place: str, spec: ExamplesSpec | LocalFiles, report: Report) -> Iterator[Record]:
-    """Yield the records in an order that is the same on every machine. Raises DataError."""
+def read_records(
+    place: str, spec: ExamplesSpec | LocalFiles, report: Report, *, earlier: bool = False
+) -> Iterator[Record]:
+    """Yield the records in an order that is the same on every machine. Raises DataError.
+
+    Args:
+      earlier: misread what the first version of this reader misread, as its runs' hashes require.
+    """
     if not place.strip():
         raise DataError("empty pattern: pass a file, directory or glob")
     paths = dict(ordered(files_of(taken_literally(place))))
@@ -41,57 +51,74 @@ def read_records(place: str, spec: ExamplesSpec | LocalFiles, report: Report) ->
         raise DataError(
             f"no text was found at {shown(place)}; check the path, or {DATA_SETTING} for an existing run"
         )
-    files = _files_to_read(place, paths, spec.subset, report)
+    if len(paths) > 1 and not earlier:
+        for name in [name for name, path in paths.items() if is_run_file(path)]:
+            report.skip_file(name, "is a run file")
+            del paths[name]
+    card = paths.get(CARD) if len(paths) > 1 else None
+    selection = select(list(paths), card, spec.subset, spec.train_split, earlier=earlier)
+    files = _files_to_read(place, paths, selection, report)
     has_training = False
     with Parser() as parser:
-        reader = _Reader(parser, spec, report)
+        reader = _Reader(parser, spec, report, selection.field, earlier=earlier)
         for name, split in files.items():
             required = split is not None or len(files) == 1
             for record in reader.records(name, paths[name], split or "train", required=required):
                 has_training |= not record.validation
                 yield record
     if not has_training:
-        causes = ". ".join(report.omissions()) or "all rows are in validation or test splits"
+        causes = (
+            ". ".join(report.omissions()) or f"all rows are in validation or test splits; {_ALL}"
+        )
         raise DataError(f"no training examples were found at {shown(place)}: {causes}")
 
 
 def _files_to_read(
-    place: str, paths: dict[str, Path], subset: str, report: Report
+    place: str, paths: dict[str, Path], selection: Selection, report: Report
 ) -> dict[str, Split | None]:
-    selection = select(list(paths), paths.get(CARD) if len(paths) > 1 else None, subset)
     for name in selection.metadata:
         report.skip_file(name, "is metadata")
     for name in selection.unassigned:
         report.skip_file(name, "is outside the dataset's splits", paths[name].stat().st_size)
-    splits = set(selection.files.values())
-    if splits <= {"validation", "test"}:
+    if selection.merged:
+        report.advise(f"The splits {listed(selection.merged)} are merged; --split NAME chooses one")
+    if selection.files and set(selection.files.values()) <= {"validation", "test"}:
         if not Path(place).expanduser().is_dir():  # the user named these files
             return dict.fromkeys(selection.files, "train")
         raise DataError(
             f"{shown(place)} has no training split, only {listed(list(selection.files))}:"
-            " name a file to train on it"
+            f" name a file to train on it, or {_ALL}"
         )
-    files = {}
-    for name, split in selection.files.items():
-        if split == "test" and "validation" in splits:
+    files = selection.in_use()
+    for name in selection.files:
+        if name not in files:
             report.skip_file(name, "is in the test split")
-        else:
-            files[name] = split
     return files
 
 
 class _Reader:
-    def __init__(self, parser: Parser, spec: ExamplesSpec | LocalFiles, report: Report) -> None:
+    def __init__(
+        self,
+        parser: Parser,
+        spec: ExamplesSpec | LocalFiles,
+        report: Report,
+        field: str,
+        *,
+        earlier: bool,
+    ) -> None:
         self._parser = parser
         self._encoding = spec.encoding
         self._layouts = Layouts(spec.column, spec.columns or ColumnsSpec())
         self._report = report
+        self._field = field
+        self._earlier = earlier
+        self._holds_out = spec.train_split != EVERYTHING
 
     def records(self, name: str, path: Path, split: Split, *, required: bool) -> Iterator[Record]:
         """Yield a file's records. An unreadable file is skipped, unless required or partly read."""
         size = path.stat().st_size
         try:
-            with closing(read_file(path, self._parser, self._layouts, self._encoding)) as content:
+            with closing(self._content(name, path)) as content:
                 unknown, first = self._find_start(content)
                 if first is None:
                     self._report.skip_file(name, "has no text")
@@ -103,6 +130,29 @@ class _Reader:
             if required:
                 raise DataError(shown(f"{name} {error}")) from error
             self._report.skip_file(name, str(error), size)
+
+    def _content(self, name: str, path: Path) -> Generator[Row | Passage]:
+        layouts, earlier = self._layouts, self._earlier
+        with closing(
+            read_file(path, self._parser, layouts, self._encoding, earlier=earlier)
+        ) as items:
+            yield from (
+                items if earlier else with_chosen_texts(self._standardized(name, items), layouts)
+            )
+
+    def _standardized(self, name: str, items: Iterable[Row | Passage]) -> Iterator[Row | Passage]:
+        field = self._field if suffix_of(name) == ".json" else ""
+        excluded = ""
+        for item in items:
+            if isinstance(item, Passage):
+                yield item
+            elif field and item.section not in ("", field):
+                if item.section != excluded:
+                    excluded = item.section
+                    self._report.skip_file(f"{excluded!r} in {name}", "is not the card's field")
+            else:
+                layout = self._layouts.of_row(item.cells)
+                yield standardized(item, layout) if layout else item
 
     def _find_start(
         self, content: Iterator[Row | Passage]
@@ -125,6 +175,10 @@ class _Reader:
         self, name: str, content: Iterable[Row | Passage], validation: bool
     ) -> Iterator[Record]:
         line, section, held_out = 1, "", False
+        # The rows of `test.csv` may all say so, although the user chose to train on it.
+        has_split_column = (
+            self._holds_out and not self._earlier and split_mentioned(name) not in _HELD_OUT
+        )
         for item in content:
             if isinstance(item, Passage):
                 records = [Record(item, validation, f"{name}, line {line}")]
@@ -132,14 +186,26 @@ class _Reader:
             else:
                 if item.section != section:
                     section = item.section
-                    if held_out := split_named(section) in ("validation", "test"):
+                    if (
+                        held_out := self._holds_out
+                        and section != self._field
+                        and split_named(section) in _HELD_OUT
+                    ):
                         self._report.use_file(f"{section!r} in {name}", "validation", 0)
+                marked = has_split_column and self._is_marked_held_out(item)
                 records = self._row_records(
-                    item, validation or held_out, f"{name}, {item.position}"
+                    item, validation or held_out or marked, f"{name}, {item.position}"
                 )
             for record in records:
                 self._report.count_row()
                 yield record
+
+    def _is_marked_held_out(self, row: Row) -> bool:
+        column = next((name for name in row.cells if name.strip().lower() == "split"), "")
+        if not column or split_named(text_of(row.cells[column])[:64]) not in _HELD_OUT:
+            return False
+        self._report.use_columns((), {column: "training or validation"})
+        return True
 
     def _row_records(self, row: Row, validation: bool, source: str) -> list[Record]:
         layout = self._layouts.of_row(row.cells)
@@ -157,7 +223,7 @@ class _Reader:
         except (ValueError, RecursionError) as error:
             return self._skipped(f"invalid example ({error})", source)
         self._report.use_columns(row.cells, conversion.uses)
-        for note in dict.fromkeys(conversion.notes):
+        for note in dict.fromkeys(filter(None, (row.note, *conversion.notes))):
             self._report.note(note, source)
         return records
 

@@ -60,6 +60,7 @@ class Report:
         self._bytes_read = 0
         self._bytes_lost = 0
         self._columns: dict[str, str] = {}
+        self._advice: list[str] = []
 
     def count_row(self) -> None:
         """Count a row, as used unless `skip` follows."""
@@ -83,6 +84,10 @@ class Report:
         self._skipped_files.add(reason, name)
         self._bytes_lost += lost_bytes
 
+    def advise(self, line: str) -> None:
+        """Add a line about the dataset as a whole."""
+        self._advice.append(line)
+
     def use_columns(self, columns: Iterable[str], uses: Mapping[str, str]) -> None:
         """Record a row's columns, and what the used ones became."""
         for column in (*uses, *columns):
@@ -104,6 +109,7 @@ class Report:
     def lines(self) -> list[str]:
         """Return the whole report, escaped for a terminal."""
         lines = [f"Read for {purpose}: {files}" for purpose, files in self._files.reasons.items()]
+        lines += self._advice
         if uses := [f"{name} -> {use}" for name, use in self._columns.items() if use]:
             lines.append(f"Columns: {listed(uses)}")
         if unused := [name for name, use in self._columns.items() if not use]:

@@ -21,6 +21,8 @@ class Row:
     """Such as `line 3`."""
     section: str = ""
     """The sheet or the JSON key that holds the row."""
+    note: str = ""
+    """For the report: how the cells were changed."""
 
 
 class RowError(Exception):

@@ -100,7 +100,7 @@ def test_raw_text_is_not_served_even_in_a_private_run(tmp_path, pattern, data):
         ("/home/ann/Oma's; letters", "~/'Oma'\"'\"'s; letters'"),
         ("/srv/*.txt", "'/srv/*.txt'"),
         ("{stdlib}/*.py", "'{stdlib}/*.py'"),
-        ("/home/ann/.cache/hub/datasets--openai--gsm8k/snapshots/0a1b", "openai/gsm8k"),
+        ("/home/ann/.cache/hub/datasets--openai--gsm8k/snapshots/0a1b", "openai/gsm8k@0a1b"),
         ("", "PATH"),
     ],
 )

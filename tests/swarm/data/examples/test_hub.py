@@ -13,6 +13,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.host.config import NodeConfig
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.hub import locate
+from murmura.swarm.huggingface.hub import download
 from tests.swarm.data.examples.helpers import CARD, QA, jsonl, read
 
 constants = pytest.importorskip("huggingface_hub.constants")
@@ -23,16 +24,25 @@ class Hub:
     def __init__(self):
         names = ("en/a-0.jsonl", "en/a-load.py", "en/b.jsonl", "no/c.jsonl")
         self.files = {"README.md": CARD} | dict.fromkeys(names, jsonl(QA))
-        self.requests = 0
+        self.sizes, self.paths = {}, []
 
     @Request.application
     def __call__(self, request):
-        self.requests += 1
+        self.paths.append(request.path)
+        if "/port/gated" in request.path:
+            return Response(status=401, headers={"X-Error-Code": "GatedRepo"})
+        if request.path.endswith("/revision/typo"):
+            return Response(status=404, headers={"X-Error-Code": "RevisionNotFound"})
         if "/port/ferries" not in request.path:
             return Response(status=404, headers={"X-Error-Code": "RepoNotFound"})
         if "/tree/" in request.path:
             return Response(
-                jsonl([{"type": "file", "path": n, "size": 1, "oid": ""} for n in self.files])
+                jsonl(
+                    [
+                        {"type": "file", "path": n, "size": self.sizes.get(n, 1), "oid": ""}
+                        for n in self.files
+                    ]
+                )
             )
         if request.path.startswith("/api/"):
             return Response(jsonl({"id": "port/ferries", "sha": COMMIT}))
@@ -85,7 +95,7 @@ def test_local_paths_do_not_reach_the_hub(hub):
         assert locate(place) == place
         with pytest.raises(DataError, match="check the path"):
             read(place)
-    assert not hub.requests
+    assert not hub.paths
 
 
 def test_a_run_file_gives_the_subset_but_an_invite_does_not(hub):
@@ -93,3 +103,52 @@ def test_a_run_file_gives_the_subset_but_an_invite_does_not(hub):
     assert Path(_own_copy(NodeConfig(run="run.toml"), "port/ferries"), "no/c.jsonl").exists()
     with pytest.raises(ConfigError, match="an invite does not say"):
         _own_copy(NodeConfig(join="invite"), "port/ferries")
+
+
+def test_unused_splits_are_no_obstacle_and_are_reported(hub):
+    names = ("train", "validation", "test", "synthetic")
+    files = ", ".join(f"{name}: {name}.jsonl" for name in names)
+    hub.files = {"README.md": f"---\nconfigs:\n- data_files: {{{files}}}\n---", "logo.png": ""}
+    hub.files |= {f"{name}.jsonl": jsonl(QA) for name in names}
+    said = []
+    root = locate("port/ferries", say=said.append)
+    assert [record.validation for record in read(root)[0]] == [False, True]
+    assert said == [
+        "1 file not downloaded (unsupported format): logo.png",
+        "2 files not downloaded (unused subset or split): synthetic.jsonl, test.jsonl",
+    ]
+    records, _ = read(locate("port/ferries", split="synthetic"), train_split="synthetic")
+    assert records[0].source == "synthetic.jsonl, line 1"
+
+
+def test_a_dataset_that_is_mostly_unsupported_is_refused(hub):
+    hub.files = {"train/a.jsonl.zst": "", "notes.md": "Ahoy", "raw.zip": "", "logo.png": ""}
+    hub.sizes = {"train/a.jsonl.zst": 100, "raw.zip": 1000, "logo.png": 1000}
+    with pytest.raises(DataError, match=r"most of .* unsupported format \(train/a\.jsonl\.zst\)"):
+        locate("port/ferries")
+    hub.files["train/b.jsonl"], hub.sizes["train/b.jsonl"] = jsonl(QA), 200
+    assert locate("port/ferries")
+
+
+def test_a_download_must_fit_the_disk(hub):
+    hub.sizes["no/c.jsonl"] = 10**18
+    with pytest.raises(DataError, match="GB free"):
+        locate("port/ferries", subset="no")
+    assert not any(path.endswith("c.jsonl") for path in hub.paths)
+
+
+def test_a_revision_comes_from_the_name_or_the_run_file(hub):
+    root = locate("port/ferries@v1.0", subset="no")
+    assert hub.paths[0].endswith("/revision/v1.0")
+    with pytest.raises(DataError, match="no such revision"):
+        locate("port/ferries@typo")
+    hub.paths.clear()
+    Path("run.toml").write_text(f'[data]\nsubset = "no"\npattern = "{root}"\n')
+    assert _own_copy(NodeConfig(run="run.toml"), "port/ferries") == root
+    assert hub.paths[0].endswith(f"/revision/{COMMIT}")
+
+
+@pytest.mark.parametrize("fetch", [locate, download])
+def test_a_gated_repository_names_the_token(hub, fetch):
+    with pytest.raises(DataError, match=r"accept its licence.*HF_TOKEN"):
+        fetch("port/gated")
