@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 from murmura.protocols.schema import Range, SchemaError, Size
 
@@ -11,7 +11,7 @@ SEPARATOR_BYTES_MAX: Final = 32 << 10
 """All separators together: half of a run's size limit."""
 
 CallField: TypeAlias = Literal["name", "arguments", "call_id"]
-ResultField: TypeAlias = Literal["result", "result_id"]
+ResultField: TypeAlias = Literal["result", "result_id", "result_name"]
 Trimmed: TypeAlias = Literal["system", "user", "reasoning", "answer", "result"]
 _Short: TypeAlias = Annotated[str, Size(0, 256)]
 _Separators: TypeAlias = dict[_Short, Annotated[str, Size(0, SEPARATOR_BYTES_MAX)]]
@@ -21,23 +21,46 @@ _Separators: TypeAlias = dict[_Short, Annotated[str, Size(0, SEPARATOR_BYTES_MAX
 class ToolFormat:
     """How tool definitions, calls and results are written."""
 
-    position: Literal["start", "last_question"] = "start"
-    """Definitions follow the system message, or precede the last question."""
+    ADDED: ClassVar[tuple[str, ...]] = (
+        *("definitions", "arguments", "python_values", "stop", "prompt_suffix", "empty_reasoning"),
+    )
+
+    position: Literal["start", "before_system", "last_question"] = "start"
+    """Definitions follow the system message, precede it, or precede the last question."""
     indent: Annotated[int, Range(0, 8)] = 0
     """Indentation of a definition's JSON. 0 writes it on one line."""
     call: Annotated[tuple[CallField, ...], Size(0, 3)] = ("name", "arguments")
     """The slots of a call, in order."""
-    result: Annotated[tuple[ResultField, ...], Size(0, 2)] = ("result",)
+    result: Annotated[tuple[ResultField, ...], Size(0, 3)] = ("result",)
     """The slots of a result, in order."""
     quote_results: bool = False
     """A result is written as a JSON string."""
     id_length: Annotated[int, Range(0, 64)] = 0
     """The length that call IDs must have. 0 allows any."""
+    definitions: Literal["json", "function", "gemma", "typescript", "xml"] = "json"
+    """The notation of a definition. `function` is JSON without the outer object."""
+    arguments: Literal["json", "gemma", "pairs"] = "json"
+    """The notation of a call's arguments. `pairs` has a `key` and a `value` slot for each."""
+    python_values: bool = False
+    """Outside JSON, constants are written as in Python."""
+    stop: _Short = ""
+    """The token that ends a message with calls, in the slot `call_stop`, if it has its own."""
+    prompt_suffix: _Short | None = None
+    """Replaces the format's `prompt_suffix` after a result."""
+    empty_reasoning: bool = False
+    """Every assistant message after the last question has a reasoning block."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChatFormat:
     """What the model's chat template writes around messages, as strings and switches."""
+
+    ADDED: ClassVar[tuple[str, ...]] = (
+        "stop_last_only",
+        "closed_suffix",
+        "keep_newlines",
+        "thinking",
+    )
 
     template: Literal["model", "labelled", "bare"] = "model"
     """The source of this format: the model's template, or one of ours for a model without one."""
@@ -60,6 +83,14 @@ class ChatFormat:
     separators: Annotated[_Separators, Size(0, 64)] = field(default_factory=dict, hash=False)
     """The text between adjacent slots, under keys such as `user-assistant`."""
     tools: ToolFormat | None = None
+    stop_last_only: bool = False
+    """Only the last answer ends with `stop`, so each answer is learned in its own sequence."""
+    closed_suffix: bool = False
+    """`prompt_suffix` is an empty reasoning block that the template omits from answers."""
+    keep_newlines: bool = False
+    """An answer that follows reasoning keeps its leading line breaks."""
+    thinking: bool = False
+    """The template was given `enable_thinking`, because the data has reasoning."""
 
     def __post_init__(self) -> None:
         if sum(len(text.encode()) for text in self.separators.values()) > SEPARATOR_BYTES_MAX:

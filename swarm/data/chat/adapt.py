@@ -47,8 +47,10 @@ def merge_system(chat: ChatFormat, messages: Sequence[Message]) -> Sequence[Mess
 
 
 def needs_new_ids(chat: ChatFormat, messages: Sequence[Message]) -> bool:
-    """Tell whether the template writes call IDs and one is missing or has the wrong length."""
-    if chat.tools is None or "call_id" not in chat.tools.call:
+    """Tell whether the template uses call IDs and one is missing or has the wrong length."""
+    if chat.tools is None or not (
+        "call_id" in chat.tools.call or "result_name" in chat.tools.result
+    ):
         return False
     ids = [call.id for message in messages for call in message.tool_calls]
     ids += [message.tool_call_id for message in messages if message.role == "tool"]

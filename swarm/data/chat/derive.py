@@ -14,28 +14,39 @@ from typing import Any
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.data.chat import probes
-from murmura.swarm.data.chat.adapt import AFTER_REASONING, BEFORE_REASONING, adapt, merge_system
+from murmura.swarm.data.chat.adapt import (
+    AFTER_REASONING,
+    BEFORE_REASONING,
+    END_THINK,
+    adapt,
+    merge_system,
+)
 from murmura.swarm.data.chat.errors import UnsupportedError
 from murmura.swarm.data.chat.slots import Slot, lay_out, separator_key
 from murmura.swarm.data.chat.switches import detect_switches, detect_tools
 from murmura.swarm.data.chat.template import Template
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.example import Conversation
+from murmura.swarm.data.examples.example import Conversation, Message
 
 
 def derive_format(tokenizer: Any, conversations: Iterable[Conversation]) -> ChatFormat:
     """Return the format of a tokenizer's chat template. Raises DataError.
 
-    The conversations are read only until one uses tools. If none does, the format omits tools.
+    The format covers tools only if a conversation uses them. If one has reasoning, a template whose
+    thinking is off by default gets `enable_thinking`.
     """
-    with_tools = any(map(_uses_tools, conversations))
+    with_tools = with_reasoning = False
+    for conversation in conversations:
+        with_tools = with_tools or _uses_tools(conversation)
+        with_reasoning = with_reasoning or any(map(_has_reasoning, conversation.messages))
+        if with_tools and with_reasoning:
+            break
     template = Template(tokenizer)
     try:
-        chat = _extend(template, _basic_format(template), probes.UNUSUAL_ORDERS)
-        if with_tools:
-            chat = _with_tools(template, chat)
-        # Apply the bounds that peers will apply.
-        return decode(ChatFormat, encode(replace(chat, date=template.date)))
+        if with_reasoning and _has_thinking_mode(template):
+            with suppress(UnsupportedError):
+                return _derive(Template(tokenizer, thinking=True), with_tools)
+        return _derive(template, with_tools)
     except (UnsupportedError, SchemaError) as error:
         reason = str(error.__cause__ or error)[:200]
         raise DataError(f"the model's chat template cannot be used: {reason}") from error
@@ -44,7 +55,7 @@ def derive_format(tokenizer: Any, conversations: Iterable[Conversation]) -> Chat
 def mismatch(tokenizer: Any, chat: ChatFormat, conversation: Conversation) -> str:
     """Return why `render` fails or disagrees with the template, or "" if they agree."""
     try:
-        Template(tokenizer, chat.date).check(chat, conversation)
+        Template(tokenizer, chat.date, thinking=chat.thinking).check(chat, conversation)
     except UnsupportedError as error:
         return str(error)
     return ""
@@ -56,8 +67,32 @@ def _uses_tools(conversation: Conversation) -> bool:
     )
 
 
-def _basic_format(template: Template) -> ChatFormat:
-    chat = detect_switches(template)
+def _has_reasoning(message: Message) -> bool:
+    has_block = message.role == "assistant" and END_THINK in message.content
+    return bool(message.reasoning) or has_block
+
+
+def _has_thinking_mode(template: Template) -> bool:
+    thinking = Template(template.tokenizer, template.date, thinking=True)
+    return thinking.write([probes.USER], prompt=True) != template.write([probes.USER], prompt=True)
+
+
+def _derive(template: Template, with_tools: bool) -> ChatFormat:
+    switches = detect_switches(template)
+    try:
+        chat = _basic_format(template, switches)
+    except UnsupportedError:
+        if not switches.prompt_suffix:
+            raise
+        chat = _basic_format(template, replace(switches, closed_suffix=True))
+    chat = _extend(template, chat, probes.UNUSUAL_ORDERS)
+    if with_tools:
+        chat = _with_tools(template, chat)
+    # Apply the bounds that peers will apply.
+    return decode(ChatFormat, encode(replace(chat, date=template.date, thinking=template.thinking)))
+
+
+def _basic_format(template: Template, chat: ChatFormat) -> ChatFormat:
     if chat.reasoning == "dropped":  # the template never shows a block, so use the usual one
         block = {"assistant-reasoning": BEFORE_REASONING, "reasoning-answer": AFTER_REASONING}
         chat = replace(chat, separators=block)
@@ -71,8 +106,14 @@ def _basic_format(template: Template) -> ChatFormat:
 
 def _with_tools(template: Template, chat: ChatFormat) -> ChatFormat:
     """Add what can be matched of the template's support for tools."""
-    extended = _extend(template, replace(chat, tools=detect_tools(template)), [probes.TOOL_CALL])
-    if extended.separators == chat.separators:
+    extended = replace(chat, tools=detect_tools(template, chat))
+    if chat.reasoning != "inline":  # as for answers, a filled reasoning slot comes first
+        extended = _extend(template, extended, [probes.REASONED_CALL])
+    try:
+        for probe in (probes.TOOL_CALL, probes.TYPED_CALL):
+            extended = _learn(template, extended, probe)
+            template.check(extended, probe)
+    except UnsupportedError:
         return chat
     return _extend(template, extended, probes.TOOL_VARIANTS)
 
@@ -95,8 +136,10 @@ def _learn(template: Template, chat: ChatFormat, probe: Conversation) -> ChatFor
             continue
         for prefix, prompt in ((messages[:index], True), (messages[: index + 1], False)):
             slots = lay_out(chat, prefix, probe.tools, "prompt" if prompt else "transcript")
-            if prefix:
-                text = template.write(merge_system(chat, prefix), probe.tools, prompt=prompt)
+            if not prompt:
+                text = template.transcript(chat, prefix, probe.tools)
+            elif prefix:
+                text = template.write(merge_system(chat, prefix), probe.tools, prompt=True)
             else:
                 text = _opening_prompt(template, chat)
             chat = replace(chat, separators=_read_separators(chat.separators, slots, text))

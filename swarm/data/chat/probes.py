@@ -12,7 +12,8 @@ SYSTEM: Final = Message("system", "MurmuraSystem")
 USER: Final = Message("user", "MurmuraQuestion")
 ANSWER: Final = Message("assistant", "MurmuraAnswer")
 REASONED: Final = replace(ANSWER, reasoning="MurmuraReasoning")
-CALL: Final = ToolCall("MurmuraName", '{"MurmuraKey": "MurmuraValue"}', id="MurmuraID")
+CALL_VALUE: Final = "MurmuraValue"
+CALL: Final = ToolCall("MurmuraName", json.dumps({"MurmuraKey": CALL_VALUE}), id="MurmuraID")
 CALLING: Final = Message("assistant", "", tool_calls=(CALL,))
 RESULT: Final = Message("tool", "MurmuraResult", tool_call_id=CALL.id)
 TOOL_NAME: Final = "MurmuraTool"
@@ -31,12 +32,36 @@ UNUSUAL_ORDERS: Final = (
     Conversation((SYSTEM, ANSWER)),
     Conversation((ANSWER, USER, ANSWER)),
 )
+_NO_ARGUMENTS: Final = replace(CALL, arguments="{}")
+_VALUES: Final = {
+    "MurmuraKey": 'a "b"\né',
+    "MurmuraB": 7007,
+    "MurmuraA": [True, {"x": 1.5}],
+    "MurmuraC": False,
+}
+_MEMBERS: Final = {
+    "x": {"type": "string", "description": "X", "enum": ["y", "z"]},
+    "n": {"type": "integer", "default": 3},
+    "list": {"type": "array", "items": _PARAMETERS},
+    "object": _PARAMETERS,
+}
+_SCHEMA: Final = {"type": "object", "properties": _MEMBERS, "required": ["x"]}
+_NESTED_TOOL: Final = json.dumps(
+    {"type": "function", "function": _FUNCTION | {"parameters": _SCHEMA}}
+)
+
 TOOL_CALL: Final = Conversation((USER, CALLING, RESULT, ANSWER))
+REASONED_CALL: Final = Conversation((USER, replace(CALLING, reasoning=REASONED.reasoning)))
+TYPED_CALL: Final = Conversation(
+    (USER, replace(CALLING, tool_calls=(replace(CALL, arguments=json.dumps(_VALUES)),)))
+)
 TOOL_VARIANTS: Final = (
-    Conversation((USER, ANSWER, USER, ANSWER), (TOOL, TOOL)),
-    Conversation((SYSTEM, USER, ANSWER, USER, ANSWER), (TOOL,)),
+    Conversation((USER, ANSWER, USER, ANSWER), (TOOL, _NESTED_TOOL)),
+    Conversation((SYSTEM, USER, ANSWER, USER, ANSWER), (_NESTED_TOOL,)),
     Conversation((USER, replace(CALLING, tool_calls=(CALL, CALL)), RESULT, RESULT, ANSWER)),
     Conversation((USER, replace(ANSWER, tool_calls=(CALL,)))),
-    Conversation((USER, replace(CALLING, reasoning=REASONED.reasoning))),
+    REASONED_CALL,
     Conversation((USER, CALLING, RESULT, USER, ANSWER)),
+    Conversation((USER, replace(CALLING, tool_calls=(_NO_ARGUMENTS,)))),
+    Conversation((USER, replace(CALLING, tool_calls=(_NO_ARGUMENTS, CALL)))),
 )

@@ -47,7 +47,7 @@ def render_prompt(chat: ChatFormat, messages: Sequence[Message], tools: Sequence
 
 def stop_texts(chat: ChatFormat) -> tuple[str, ...]:
     """Return the tokens that end an answer or a tool call."""
-    return (chat.stop,) if chat.stop else ()
+    return tuple(filter(None, (chat.stop, chat.tools.stop if chat.tools else "")))
 
 
 def notes(chat: ChatFormat, conversation: Conversation) -> list[str]:
@@ -61,11 +61,13 @@ def notes(chat: ChatFormat, conversation: Conversation) -> list[str]:
         found.append(f"system text placed before the {chat.system.replace('_', ' ')}")
     if chat.reasoning == "inline" and any(learned + masked):
         found.append("reasoning placed in a <think> block before the answer")
+    if chat.thinking and any(learned):
+        found.append("reasoning written as the chat template writes it with enable_thinking=True")
     if chat.reasoning == "dropped" and any(learned):
         found.append("reasoning kept, although the chat template removes it")
     if chat.reasoning in ("dropped", "last_turn") and any(masked):
         found.append("reasoning of masked answers omitted where the chat template omits it")
-    if chat.prompt_suffix and not chat.empty_reasoning and not all(learned):
+    if chat.prompt_suffix and not chat.empty_reasoning and (chat.closed_suffix or not all(learned)):
         found.append("empty <think> block added, because the generation prompt opens one")
     if needs_new_ids(chat, messages):
         found.append("tool call IDs replaced with IDs that the chat template accepts")
@@ -99,27 +101,27 @@ def sequences(
 def join(chat: ChatFormat, slots: Sequence[Slot]) -> tuple[str, Spans]:
     """Put separators between slots. Return the text and the answers that can be learned from it."""
     parts: list[str] = []
-    spans: Spans = {}
-    length, start, index = 0, 0, None
+    found: list[tuple[Slot, int, int]] = []
+    length, start, opening = 0, 0, slots[0]
     for before, slot in pairwise(slots):
         separator = chat.separators.get(separator_key(before, slot))
         if separator is None:
             raise UnsupportedError(
-                f"the chat template does not support {_feature(chat, before, slot)}"
+                f"Murmura does not support {_feature(chat, before, slot)} with this chat template"
             )
         parts += (separator, slot.text)
         length += len(separator) + len(slot.text)
         if slot.kind == "assistant":
-            start, index = length, slot.learnable
-        elif slot.kind == "stop" and index is not None:
-            spans[index] = (start, length)
+            start, opening = length - len(slot.text), slot
+        elif slot.kind in ("stop", "call_stop"):
+            found.append((opening, start, length))
     if length > CHARACTERS_MAX:
         raise UnsupportedError(_TOO_LONG)
     text = "".join(parts)
     return text, {
-        index: (start + len(chat.prompt_suffix), end)
-        for index, (start, end) in spans.items()
-        if text.startswith(chat.prompt_suffix, start, end)
+        opening.learnable: (start + len(opening.suffix), end)
+        for opening, start, end in found
+        if opening.learnable is not None and text.startswith(opening.suffix, start, end)
     }
 
 
@@ -132,7 +134,7 @@ def _feature(chat: ChatFormat, before: Slot, after: Slot) -> str:
             return "tool calls"
         case "answer" | "reasoning", "name" | "call_id":
             return "text and a tool call in one message"
-        case "arguments" | "call_id", "name" | "call_id":
+        case "arguments" | "call_id" | "value" | "name", "name" | "call_id":
             return "parallel tool calls"
         case _, "reasoning":
             return "reasoning"

@@ -9,6 +9,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from murmura.protocols.run.chat import ChatFormat, ToolFormat, Trimmed
 from murmura.swarm.data.chat.adapt import END_THINK, THINK, merge_system, merges_system
 from murmura.swarm.data.chat.errors import UnsupportedError
+from murmura.swarm.data.chat.tools import call_texts, definition_text
 from murmura.swarm.data.examples.example import Message
 
 Purpose: TypeAlias = Literal["prompt", "transcript", "training"]
@@ -23,6 +24,8 @@ class Slot(NamedTuple):
     text: str = ""
     learnable: int | None = None
     """On an `assistant` slot, the message's index if it is complete and has its inference context."""
+    suffix: str = ""
+    """On an `assistant` slot, the end of the generation prompt that the message must start with."""
 
 
 def separator_key(before: Slot, after: Slot) -> str:
@@ -38,18 +41,21 @@ def lay_out(
     merged = merges_system(chat, messages)
     turns = dict(enumerate(merge_system(chat, messages), start=int(merged)))
     last_question = max((index for index in turns if turns[index].role == "user"), default=-1)
-    tools_at = int(0 not in turns or turns[0].role == "system")
+    tools_at = int(
+        0 not in turns or (turns[0].role == "system" and style.position != "before_system")
+    )
     context_moves = merged and chat.system == "last_question"
     if tools and style.position == "last_question":
         tools_at, context_moves = max(tools_at, last_question), True
 
     slots = [Slot("start")]
+    names: dict[str, str] = {}  # of the functions, by call ID
     rewritten = False  # the current turn lacks something that it had at inference
     for index, message in turns.items():
         if index == tools_at:
-            slots += [Slot("tool", _json(tool, style.indent)) for tool in tools]
+            slots += [Slot("tool", definition_text(style, tool)) for tool in tools]
         if message.role == "system":
-            kind = "tool_system" if tools and style.position == "start" else "system"
+            kind = "tool_system" if tools and style.position != "last_question" else "system"
             slots.append(Slot(kind, _trim(chat, "system", message.content)))
         elif message.role == "user":
             jointly = chat.trim_jointly and slots[-1].kind == "system"
@@ -57,22 +63,42 @@ def lay_out(
             slots.append(Slot("user", text))
             rewritten = context_moves and index < last_question
         elif message.role == "tool":
-            slots += _result(chat, style, message)
+            slots += _result(chat, style, message, names)
         else:
+            names |= {call.id: call.name for call in message.tool_calls}
             reasoning, answer = split_reasoning(chat, message)
-            kept = chat.reasoning == "kept" or (
-                chat.reasoning == "last_turn" and 0 <= last_question < index
-            )
-            shown = bool(reasoning) and kept
-            if index == len(messages) - 1:
-                forced = purpose == "training" and bool(reasoning or chat.prompt_suffix)
-                shown = shown or forced or (kept and chat.empty_reasoning)
-                rewritten = False
+            suffix, is_last = _prompt_suffix(chat, slots[-1]), index == len(messages) - 1
+            is_current = 0 <= last_question < index
+            kept = chat.reasoning == "kept" or (chat.reasoning == "last_turn" and is_current)
+            shown = (bool(reasoning) and kept) or (is_current and style.empty_reasoning)
+            opening = ""
+            if is_last:
+                shown, rewritten = shown or (kept and chat.empty_reasoning), False
+            if is_last and purpose == "training":
+                shown = shown or bool(reasoning) or bool(suffix and not _is_closed(chat, suffix))
+                opening = "" if shown else suffix
             rewritten = rewritten or (bool(reasoning) and not shown)
-            slots.append(Slot("assistant", learnable=None if rewritten else index))
+            slots.append(Slot("assistant", opening, None if rewritten else index, suffix))
             slots += _reply(chat, style, message, reasoning if shown else None, answer)
-    slots.append(Slot("assistant", chat.prompt_suffix) if purpose == "prompt" else Slot("end"))
-    return slots
+            if message.tool_calls and style.stop:
+                slots.append(Slot("call_stop", style.stop))
+            elif is_last or not chat.stop_last_only:
+                slots.append(Slot("stop", chat.stop))
+    is_prompt = purpose == "prompt"
+    return [
+        *slots,
+        Slot("assistant", _prompt_suffix(chat, slots[-1])) if is_prompt else Slot("end"),
+    ]
+
+
+def _prompt_suffix(chat: ChatFormat, before: Slot) -> str:
+    if before.kind.startswith("result") and chat.tools and chat.tools.prompt_suffix is not None:
+        return chat.tools.prompt_suffix
+    return chat.prompt_suffix
+
+
+def _is_closed(chat: ChatFormat, suffix: str) -> bool:
+    return chat.closed_suffix and suffix == chat.prompt_suffix
 
 
 def split_reasoning(chat: ChatFormat, message: Message) -> tuple[str, str]:
@@ -93,28 +119,24 @@ def _reply(
     if reasoning is not None:
         yield Slot("reasoning", _trim(chat, "reasoning", reasoning.strip("\n")))
     if answer or not message.tool_calls:
-        yield Slot("answer", answer if reasoning is None else answer.lstrip("\n"))
+        is_exact = reasoning is None or chat.keep_newlines
+        yield Slot("answer", answer if is_exact else answer.lstrip("\n"))
     for call in message.tool_calls:
-        texts = {"name": call.name, "arguments": _json(call.arguments), "call_id": call.id}
-        yield from (Slot(kind, texts[kind]) for kind in style.call)
-    yield Slot("stop", chat.stop)
+        yield from (Slot(kind, text) for kind, text in call_texts(style, call))
 
 
-def _result(chat: ChatFormat, style: ToolFormat, message: Message) -> list[Slot]:
+def _result(
+    chat: ChatFormat, style: ToolFormat, message: Message, names: dict[str, str]
+) -> list[Slot]:
     result = _trim(chat, "result", message.content)
     if style.quote_results:
         result = json.dumps(result, ensure_ascii=False)
-    texts = {"result": result, "result_id": message.tool_call_id}
+    name = names.get(message.tool_call_id, "")
+    if "result_name" in style.result and not name:
+        raise UnsupportedError("a tool result answers no tool call")
+    texts = {"result": result, "result_id": message.tool_call_id, "result_name": name}
     return [Slot(kind, texts[kind]) for kind in style.result]
 
 
 def _trim(chat: ChatFormat, kind: Trimmed, text: str) -> str:
     return text.strip() if kind in chat.trim else text
-
-
-def _json(text: str, indent: int = 0) -> str:
-    """Rewrite JSON as a template's `tojson` filter does."""
-    try:
-        return json.dumps(json.loads(text), ensure_ascii=False, indent=indent or None)
-    except (ValueError, RecursionError) as error:
-        raise UnsupportedError("a tool or a tool call is not valid JSON") from error

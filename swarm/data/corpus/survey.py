@@ -18,7 +18,7 @@ from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.training import Goal
 from murmura.swarm.data.chat.derive import derive_format, mismatch
-from murmura.swarm.data.chat.probes import TOOL_CALL
+from murmura.swarm.data.chat.probes import REASONING, TOOL_CALL
 from murmura.swarm.data.corpus.checking import Checker
 from murmura.swarm.data.corpus.encoding import ByteEncoder, Encoder, TokenEncoder
 from murmura.swarm.data.corpus.goal import GoalGuess
@@ -129,7 +129,8 @@ def format_for_members(found: Survey) -> ChatFormat | None:
     if found.tokenizer is None or not found.tokenizer.chat_template:
         return None
     try:
-        complete = derive_format(found.tokenizer, [TOOL_CALL])
+        uses = [TOOL_CALL, REASONING] if chat and chat.thinking else [TOOL_CALL]
+        complete = derive_format(found.tokenizer, uses)
     except DataError:
         return chat
     return replace(complete, template=chat.template) if chat else complete

@@ -13,7 +13,7 @@ from torch import Tensor
 
 from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, OwnDataSpec, TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.protocols.schema import encode
+from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.config import export_config
 from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
@@ -96,7 +96,7 @@ def save_folder(
     stops, template = trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
     if chat is not None:
-        told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode(chat)
+        told["turns" if isinstance(chat, TurnsSpec) else "chat"] = encode_for_peers(chat)
     if adapts and model.is_quantized:
         told["base_bits"] = model.base_bits
     # ABOUT comes early, so that an interrupted export is recognized as ours.
