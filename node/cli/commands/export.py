@@ -68,7 +68,8 @@ def command(
 
     Murmura's own models become one safetensors file. A Hugging Face model becomes a directory for
     `from_pretrained`, and LoRA adapters become a directory for `peft`. If PATH ends in .gguf, a
-    Llama or Qwen model becomes one file for llama.cpp and ollama, with any adapters merged.
+    Llama or Qwen model becomes one file for llama.cpp, with any adapters merged, and a
+    .Modelfile for ollama.
 
     A running node gathers stages or experts from its peers. If no node is running, the model is read
     from the last run's checkpoints, and the command fails if parts of it are on other machines.

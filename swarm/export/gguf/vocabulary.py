@@ -15,12 +15,18 @@ from murmura.swarm.huggingface.tokenizer import start_tokens
 
 _WORDS: Final = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|"
 _REST: Final = r"| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+_UPPER: Final = r"[^\r\n\p{L}\p{N}]?[\p{Lu}\p{Lt}\p{Lm}\p{Lo}\p{M}]"
+_LOWER: Final = r"[\p{Ll}\p{Lm}\p{Lo}\p{M}]"
+_TEKKEN: Final = rf"{_UPPER}*{_LOWER}+|{_UPPER}+{_LOWER}*|\p{{N}}" + _REST.replace(
+    r"[\r\n]*", r"[\r\n/]*"
+)
 _SPLITTERS: Final[dict[tuple[str, ...], str]] = {
     ("gpt-2",): "gpt-2",
     ("digits", "gpt-2"): "smollm",
     (_WORDS + r"\p{N}" + _REST, "bytes"): "qwen2",
     (_WORDS + r"\p{N}{1,3}" + _REST, "bytes"): "smaug-bpe",
     (_WORDS + r"\p{N}{1,3}" + _REST, "bytes", "ignore_merges"): "llama-bpe",
+    (_TEKKEN, "bytes", "ignore_merges"): "tekken",
 }
 """The steps of a byte-level tokenizer, and llama.cpp's name for them."""
 _SPACE_PREFIX: Final[dict[tuple[str, ...], bool]] = {

@@ -13,6 +13,7 @@ from torch import Tensor
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.architecture import Architecture
+from murmura.swarm.export.gguf.modelfile import SUFFIX, modelfile_of
 from murmura.swarm.export.gguf.vocabulary import add_special_tokens, add_vocabulary
 from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.saving import default_dtype, trained_format
@@ -21,11 +22,12 @@ from murmura.swarm.huggingface.chat import format_of
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.folder import end_tokens, folder_of
 from murmura.swarm.huggingface.hub import name_of
+from murmura.swarm.huggingface.language_model import processors_of, renderer_of
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.huggingface.tokenizer import load_tokenizer
+from murmura.swarm.huggingface.tokenizer import load_tokenizer, start_tokens
 from murmura.swarm.huggingface.tokens import open_tokenizer
-from murmura.swarm.state.files import replacing
+from murmura.swarm.state.files import replacing, write_all
 
 _TENSOR_TYPES: Final = {"float32": "F32", "float16": "F16", "bfloat16": "BF16"}
 _FILE_TYPES: Final = {"float32": "ALL_F32", "float16": "MOSTLY_F16", "bfloat16": "MOSTLY_BF16"}
@@ -45,7 +47,7 @@ def save_gguf(
     dtype: str = "",
     original: bool = False,
 ) -> int:
-    """Write the file atomically, and return its size in bytes. Raises DataError, OSError.
+    """Write the file and its Modelfile atomically, and return its size in bytes. Raises DataError, OSError.
 
     Args:
       parameters: all that the run trains. May be lazy.
@@ -60,7 +62,20 @@ def save_gguf(
         _write(
             Path(file.name), writer, architecture, trained, dtype or default_dtype(model, run.data)
         )
+    with replacing(path.with_suffix(SUFFIX)) as file:
+        write_all(file, _modelfile(path, Path(model.folder), run).encode(errors="surrogateescape"))
     return path.stat().st_size
+
+
+def _modelfile(path: Path, source: Path, run: RunSpec) -> str:
+    tokenizer = load_tokenizer(source)
+    penalties = (getattr(each, "penalty", None) for each in processors_of(source))
+    return modelfile_of(
+        path,
+        renderer_of(format_of(run.data)),
+        start=tokenizer.decode(list(start_tokens(tokenizer))),
+        repetition_penalty=next(filter(None, penalties), 1.0),
+    )
 
 
 def _model_of(run: RunSpec, path: Path) -> HuggingFaceSpec:

@@ -16,3 +16,17 @@ def export_both(base, *, dtype="", **options):
     save_model(file, run, parameters, describe(run, 1), dtype=dtype)
     save_model(folder, run, parameters, describe(run, 1), dtype=dtype, merge=bool(run.model.lora))
     return file, folder
+
+
+def with_splitting(base, name, ignore_merges=True):
+    """Give a byte-level stand-in the pattern that `transformers` has for `llama3` or `tekken`."""
+    from tokenizers import Regex, Tokenizer, pre_tokenizers
+    from transformers.integrations.gguf.gguf_tokenizer_mapping import GGUF_PRE_TOKENIZER_SPLITS
+
+    tokenizer = Tokenizer.from_file(str(base / "tokenizer.json"))
+    as_bytes = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
+    split = pre_tokenizers.Split(Regex(GGUF_PRE_TOKENIZER_SPLITS[name]), "isolated")
+    tokenizer.pre_tokenizer = pre_tokenizers.Sequence([split, as_bytes])
+    tokenizer.model.ignore_merges = ignore_merges
+    tokenizer.save(str(base / "tokenizer.json"))
+    return base

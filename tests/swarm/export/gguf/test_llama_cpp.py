@@ -13,7 +13,7 @@ import torch
 
 from benchmarks.llama_cpp import perplexity_ratio
 from tests.patience import PATIENCE_S
-from tests.swarm.export.gguf.exports import export_both
+from tests.swarm.export.gguf.exports import export_both, with_splitting
 from tests.swarm.export.test_exports import load
 from tests.swarm.export.test_saving import update_json
 from tests.swarm.huggingface.families import TEMPLATES, write_family
@@ -28,6 +28,7 @@ TEXTS = [
     LETTER,
     "It's 42,  4242 or\t3.14?\n\n\nI'LL say: naïve 日本語 🦙  ",
     "The answer is 42.\n\n",
+    "theAnswer ISthe answer's a.\n/b",
 ]
 MESSAGES = [{"role": "user", "content": "What is the answer?"}]
 OTHER_TEMPLATES = {"qwen3": (TEMPLATES / "smollm2.jinja").read_text(), "r1_distill": None}
@@ -131,16 +132,9 @@ def test_perplexity_agrees_in_16_bits(tmp_path, dtype):
     assert perplexity_ratio(file, folder, LETTER * 60) == pytest.approx(1, abs=5e-3)
 
 
-@pytest.mark.parametrize("ignore_merges", [True, False])
-def test_the_published_splitting_of_llama_3_agrees(tmp_path, ignore_merges):
-    from tokenizers import Regex, Tokenizer, pre_tokenizers
-    from transformers.convert_slow_tokenizer import TikTokenConverter
-
-    base = write_family("llama3", tmp_path / "base")
-    tokenizer = Tokenizer.from_file(str(base / "tokenizer.json"))
-    split = pre_tokenizers.Split(Regex(TikTokenConverter().pattern), "isolated")
-    as_bytes = pre_tokenizers.ByteLevel(add_prefix_space=False, use_regex=False)
-    tokenizer.pre_tokenizer = pre_tokenizers.Sequence([split, as_bytes])
-    tokenizer.model.ignore_merges = ignore_merges
-    tokenizer.save(str(base / "tokenizer.json"))
+@pytest.mark.parametrize(
+    ("name", "ignore_merges"), [("llama3", True), ("llama3", False), ("tekken", True)]
+)
+def test_the_published_splitting_agrees(tmp_path, name, ignore_merges):
+    base = with_splitting(write_family("llama3", tmp_path / "base"), name, ignore_merges)
     assert_agreement(*export_both(base))

@@ -9,7 +9,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.writing import check_gguf, save_gguf
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from tests.swarm.data.corpus.runs import new
-from tests.swarm.export.gguf.exports import export_both, tuned
+from tests.swarm.export.gguf.exports import export_both, tuned, with_splitting
 from tests.swarm.export.test_exports import TOKENS, load
 from tests.swarm.export.test_saving import update_json
 from tests.swarm.huggingface.families import TEMPLATES, write_family
@@ -33,6 +33,15 @@ def test_the_file_has_the_template_the_stop_tokens_and_the_dtype(tmp_path):
     stops = {fields[f"tokenizer.ggml.{name}_token_id"] for name in ("eos", "eot", "eom")}
     assert stops == set(transformers.GenerationConfig.from_pretrained(folder).eos_token_id)
     assert {(len(t.shape), t.tensor_type.name) for t in reader.tensors} == {(1, "F32"), (2, "BF16")}
+
+
+def test_tekken_is_named_and_the_modelfile_has_the_default_system_message(tmp_path):
+    file, _ = export_both(with_splitting(write_family("llama3", tmp_path / "base"), "tekken"))
+    assert gguf.GGUFReader(file).fields["tokenizer.ggml.pre"].contents() == "tekken"
+    modelfile = file.with_suffix(".Modelfile").read_text()
+    assert 'FROM "./model.gguf"\nPARAMETER repeat_penalty 1\n' in modelfile
+    assert "<|start_header_id|>system" in modelfile
+    assert "<|begin_of_text|>" not in modelfile  # ollama adds it
 
 
 def test_only_one_tensor_is_held_at_a_time(tmp_path, monkeypatch):
