@@ -47,7 +47,7 @@ def compute_options(function: F) -> F:
         click.option(
             "--trust-chat-template",
             is_flag=True,
-            help="Execute the model's Jinja chat template if the run has no chat format, or none for tools.",
+            help="Execute the model's Jinja chat template where the run's format is insufficient.",
         ),
     ):
         function = add(function)

@@ -83,7 +83,8 @@ def _is_list_of_rows(value: Any, layouts: Layouts) -> bool:
 
 def _wrapped_rows(scanner: Scanner, layouts: Layouts | None) -> Iterator[Row]:
     """With `layouts`, refuse an object of columns that was too large to transpose."""
-    columns, has_lists = [], False
+    columns: list[str] = []
+    has_lists = False
     for _ in scanner.entries("{", "}"):
         key = str(scanner.value())
         scanner.expect(":")
