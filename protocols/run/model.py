@@ -10,6 +10,8 @@ from murmura.protocols.schema import Range, SchemaError, Size
 Dtype: TypeAlias = Literal["float32", "float64"]
 """Both are precise enough for replicas to agree. Lower precisions are not supported yet."""
 
+EXPERTS: Final = "experts."
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkSpec:
@@ -134,7 +136,16 @@ class LoraSpec:
     alpha: Annotated[float, Range(1e-3, 1e6)]
     """Adapter output is scaled by `alpha / rank`."""
     targets: Annotated[tuple[Annotated[str, Size(1, 100)], ...], Size(1, 100)]
-    """The layers to adapt, by the last component of their names, such as `q_proj`."""
+    """The layers to adapt, by the last component of their names, such as `q_proj` or `experts.down_proj`."""
+
+    @property
+    def expert_targets(self) -> tuple[str, ...]:
+        return tuple(filter(is_expert_target, self.targets))
+
+
+def is_expert_target(target: str) -> bool:
+    """Tell whether a target is a parameter that stacks the matrices of all experts."""
+    return target.startswith(EXPERTS) and target.removeprefix(EXPERTS).isidentifier()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

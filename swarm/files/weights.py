@@ -18,8 +18,9 @@ from murmura.swarm.state.manifest import Manifest
 PREFIX_BYTES: Final = 8
 """A safetensors file begins with the length of its header."""
 _HEADER_BYTES_MAX: Final = 100_000_000
-_LAYER: Final = re.compile(r"(?:\w+\.)?(?:layers|h|blocks)\.([0-9]{1,4})\.")
-_EMBEDDING: Final = re.compile(r"(?:\w+\.)?(?:embed_tokens|wte|embed_in|word_embeddings)\.weight")
+_DECODER: Final = r"(?:\w+\.|model\.language_model\.|language_model\.model\.)?"
+_LAYER: Final = re.compile(_DECODER + r"(?:layers|h|blocks)\.([0-9]{1,4})\.")
+_EMBEDDING: Final = re.compile(_DECODER + r"(?:embed_tokens|wte|embed_in|word_embeddings)\.weight")
 _OUTPUTS: Final = frozenset({"lm_head.weight", "embed_out.weight"})
 
 

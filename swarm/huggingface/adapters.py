@@ -19,10 +19,12 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 
-from murmura.protocols.run.model import LoraSpec
+from murmura.protocols.run.model import EXPERTS, LoraSpec, is_expert_target
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.huggingface.causal_lm import untie
+from murmura.swarm.huggingface.composite import DECODER, composite_name, text_name
+from murmura.swarm.huggingface.config import open_composite
 from murmura.swarm.huggingface.folder import read_json
 from murmura.swarm.huggingface.hub import find_fetched, is_hub_name, name_of
 from murmura.swarm.huggingface.offline import offline
@@ -38,6 +40,10 @@ _NAME: Final = "default"
 _PREFIX: Final = "base_model.model."
 """Prefix of the model's parameter names in such a file."""
 _MATRIX: Final = re.compile(r"\.lora_(embedding_)?[AB]\b")
+_STATE_SPACE: Final = ("falcon_h1", "falcon_mamba", "mamba", "mamba2", "nemotron_h")
+"""They read the weights of `dt_proj` and `out_proj` directly, which would bypass adapters."""
+_ENCODERS: Final = r"model\.(?!language_model\.|layers\.|embed_tokens).*"
+"""Matches the modules of a checkpoint's encoders, whose layers may be named like the text model's."""
 _SEED: Final = 0
 """Shared even by peers with their own seeds: differently initialized factors cannot be averaged."""
 _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
@@ -97,7 +103,10 @@ def initialize_adapters(network: nn.Module) -> None:
 
 
 def linear_layers(network: nn.Module) -> tuple[str, ...]:
-    """Return the names of the layers that get adapters: all linear layers except the output."""
+    """Return the names of the layers that get adapters: all linear layers except the output.
+
+    Fused experts are parameters, such as `experts.down_proj`.
+    """
     from transformers.pytorch_utils import Conv1D  # what GPT-2 calls a linear layer
 
     output = cast("Any", network).get_output_embeddings()
@@ -106,7 +115,14 @@ def linear_layers(network: nn.Module) -> tuple[str, ...]:
         for name, module in network.named_modules()
         if isinstance(module, nn.Linear | Conv1D) and module is not output
     }
-    return tuple(sorted(found))
+    experts = {
+        EXPERTS + name.rpartition(".")[2]
+        for name, parameter in network.named_parameters()
+        if parameter.dim() == 3 and name.rpartition(".")[0].endswith(".experts")
+    }
+    if cast("Any", network).config.model_type in _STATE_SPACE:
+        found -= {"dt_proj", "out_proj"}
+    return tuple(sorted(found | experts))
 
 
 @offline()
@@ -176,8 +192,11 @@ def save_adapters(
     config = _config(lora).to_dict() | {
         "base_model_name_or_path": hub_name or name_of(source) or str(source.resolve()),
         "inference_mode": True,
-        "target_modules": list(lora.targets),
+        "target_modules": [name for name in lora.targets if name not in lora.expert_targets],
     }
+    if _loads_with_encoders(source):
+        adapters = {composite_name(name): tensor for name, tensor in adapters.items()}
+        config["exclude_modules"] = _ENCODERS
     config.pop("auto_mapping", None)  # the key with which peft imports a module
     with replacing(path / ADAPTER_CONFIG) as file:
         write_all(file, json.dumps(config, indent=2, sort_keys=True, default=list).encode() + b"\n")
@@ -189,9 +208,17 @@ def save_adapters(
     shutil.copymode(path / ADAPTER_CONFIG, path / ADAPTER_WEIGHTS)  # safetensors ignores the umask
 
 
+def _loads_with_encoders(folder: Path) -> bool:
+    """Adapters are named for the class that `AutoModelForCausalLM` chooses, if there is one."""
+    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING_NAMES as CLASSES
+
+    config = open_composite(folder)
+    return config is not None and not CLASSES.get(config.model_type, "").endswith("ForCausalLM")
+
+
 def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
     """Return the base model's directory and the adapters from `save_adapters` or `peft`. Raises DataError."""
-    config = read_json(folder / ADAPTER_CONFIG)
+    config = _in_our_terms(read_json(folder / ADAPTER_CONFIG))
     if setting := _other_kind(config):
         raise DataError(
             f"the adapters in {folder} are of another kind than plain LoRA ({setting[:64]!a} in"
@@ -214,7 +241,24 @@ def load_adapters(folder: Path) -> tuple[Path, LoraSpec, dict[str, Tensor]]:
         _MATRIX.sub(rf"\g<0>.{_NAME}", name.removeprefix(_PREFIX)): tensor
         for name, tensor in tensors.items()
     }
+    if open_composite(base) is not None and any(name.startswith(DECODER) for name in adapters):
+        # The encoders' adapters have no effect on text.
+        adapters = {own: tensor for name, tensor in adapters.items() if (own := text_name(name))}
     return base, lora, adapters
+
+
+def _in_our_terms(config: dict[str, Any]) -> dict[str, Any]:
+    """Undo what `save_adapters` does for experts and encoders."""
+    if config.get("exclude_modules") == _ENCODERS:
+        config = config | {"exclude_modules": None}
+    modules, experts = config.get("target_modules") or [], config.get("target_parameters")
+    if (
+        isinstance(modules, list)
+        and isinstance(experts, list)
+        and all(is_expert_target(str(name)) for name in experts)
+    ):
+        config = config | {"target_modules": [*modules, *experts], "target_parameters": None}
+    return config
 
 
 def _other_kind(config: Mapping[str, Any]) -> str:
@@ -259,6 +303,7 @@ def _config(lora: LoraSpec) -> LoraConfig:
     return LoraConfig(
         r=lora.rank,
         lora_alpha=lora.alpha,
-        target_modules=list(lora.targets),
+        target_modules=[name for name in lora.targets if name not in lora.expert_targets],
+        target_parameters=list(lora.expert_targets) or None,
         task_type="CAUSAL_LM",
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -12,7 +13,8 @@ from torch import Tensor, nn
 
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import device_of
-from murmura.swarm.huggingface.config import config_error, open_config
+from murmura.swarm.huggingface.composite import TYPES, composite_name
+from murmura.swarm.huggingface.config import config_error, open_composite, open_config
 from murmura.swarm.huggingface.drawn import redraw
 from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.folder import weight_files
@@ -22,7 +24,7 @@ from murmura.swarm.huggingface.limits import check_buffers, limited_modules
 from murmura.swarm.huggingface.loss import row_sums, token_losses
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.recomputation import recomputing
-from murmura.swarm.huggingface.weights import Weights, fill
+from murmura.swarm.huggingface.weights import Tensors, Weights, fill
 from murmura.swarm.models.contract import StageModule
 from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.footprint import Activations, Savings
@@ -147,18 +149,30 @@ def skeleton(config: PreTrainedConfig) -> Any:
 
 
 @offline()
-def open_weights(
-    folder: Path, files: int, network: nn.Module, *, partial: bool = False
-) -> Weights | dict[str, Tensor]:
+def open_weights(folder: Path, files: int, network: Any, *, partial: bool = False) -> Tensors:
     """Return the tensors for a whole network or a stage, to be read on demand. Raises DataError."""
     config, paths = open_config(folder), weight_files(folder, files, partial=partial)
+    whole, names = open_composite(folder), list(network.state_dict())
+    is_part = whole is not None and network.config.model_type != whole.model_type
+    if whole is not None:
+        config = whole
+        outline(config)  # the run's limits have covered only the text model
     weights = Weights(paths, skeleton(config), tied=config.tie_word_embeddings)
-    if weights.covers(network):
-        return weights
-    # The library may split tensors or supply defaults. Otherwise it reports what is missing.
-    loaded = _with_weights(config, paths)
-    untie(loaded)
-    return loaded.state_dict()
+    found: Tensors = weights
+    if not weights.covers(map(composite_name, names) if is_part else names):
+        # The library may split tensors or supply defaults. Otherwise it reports what is missing.
+        loaded = _with_weights(config, paths)
+        untie(loaded)
+        found = loaded.state_dict()
+    return _TextPart(found) if is_part else found
+
+
+@dataclass(frozen=True, slots=True)
+class _TextPart:
+    whole: Tensors
+
+    def __getitem__(self, name: str) -> Tensor:
+        return self.whole[composite_name(name)]
 
 
 def untie(network: Any) -> None:
@@ -186,14 +200,13 @@ def outline(config: PreTrainedConfig) -> nn.Module:
 @offline()
 def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
     """Build a model with the library's own initial weights. Raises DataError."""
-    from transformers import AutoModelForCausalLM
+    from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 
+    auto = AutoModelForImageTextToText if config.model_type in TYPES else AutoModelForCausalLM
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(torch_seed)
         try:
-            network: Any = AutoModelForCausalLM.from_config(
-                config, dtype=torch.float32, trust_remote_code=False
-            )
+            network: Any = auto.from_config(config, dtype=torch.float32, trust_remote_code=False)
         except (ImportError, MemoryError):
             raise
         except Exception as error:  # many values are first used when the layers are built
@@ -202,13 +215,12 @@ def bare(config: PreTrainedConfig, torch_seed: int = 0) -> nn.Module:
 
 
 def _with_weights(config: PreTrainedConfig, files: list[Path]) -> nn.Module:
-    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
-
+    kind: Any = type(outline(config))
     try:
         tensors = {name: t for file in files for name, t in load_file(file).items()}
         # Without a directory name, the library reads only what it is given.
         with quietly():
-            network, told = MODEL_FOR_CAUSAL_LM_MAPPING[type(config)].from_pretrained(
+            network, told = kind.from_pretrained(
                 None, config=config, state_dict=tensors, dtype=torch.float32, output_loading_info=True
             )  # fmt: skip
     except (SafetensorError, OSError) as error:

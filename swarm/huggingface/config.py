@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface import composite
 from murmura.swarm.huggingface.allowlist import allowed_config, is_tagged_float
 from murmura.swarm.huggingface.folder import CONFIG, read_json
 from murmura.swarm.huggingface.limits import check_integers
@@ -28,7 +29,8 @@ def read_config(folder: Path) -> dict[str, Any]:
             f"the weights in {folder} are quantized and cannot be trained: use the original model"
         )
     kind = str(data.get("model_type"))
-    if kind not in CONFIG_MAPPING or CONFIG_MAPPING[kind] not in MODEL_FOR_CAUSAL_LM_MAPPING:
+    is_causal = kind in CONFIG_MAPPING and CONFIG_MAPPING[kind] in MODEL_FOR_CAUSAL_LM_MAPPING
+    if not is_causal and kind not in composite.TYPES:
         raise DataError(
             f"the model in {folder} is of type {kind[:64]!r}, which the installed transformers does not know as a"
             " causal language model"
@@ -45,9 +47,30 @@ def read_config(folder: Path) -> dict[str, Any]:
 def open_config(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig:
     """Return a model directory's config, set to float32 and without dropout. Raises DataError.
 
+    For a checkpoint with encoders, it is that of the text model.
+
     Args:
       tied: Whether to tie the embedding and the head. None keeps the config's setting.
     """
+    config = _whole_config(folder, tied)
+    if config.model_type not in composite.TYPES:
+        return config
+    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
+
+    text: PreTrainedConfig = config.text_config
+    if type(text) not in MODEL_FOR_CAUSAL_LM_MAPPING or text.model_type in composite.TYPES:
+        raise DataError(f"the text model in {folder} is not a causal language model")
+    return text
+
+
+@offline()
+def open_composite(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig | None:
+    """Like `open_config`, for the whole of a checkpoint with encoders. None for any other."""
+    is_composite = str(read_json(folder / CONFIG).get("model_type")) in composite.TYPES
+    return _whole_config(folder, tied) if is_composite else None
+
+
+def _whole_config(folder: Path, tied: bool | None) -> PreTrainedConfig:
     from transformers import CONFIG_MAPPING
 
     data = read_config(folder)
@@ -62,6 +85,8 @@ def open_config(folder: Path, *, tied: bool | None = None) -> PreTrainedConfig:
         )
     if tied is not None:
         config.tie_word_embeddings = tied
+    if config.model_type in composite.TYPES:
+        config.text_config.tie_word_embeddings = config.tie_word_embeddings
     return config
 
 
@@ -101,8 +126,9 @@ def counts_of(config: PreTrainedConfig) -> dict[str, int]:
     """Return the sizes that a run names, whatever the architecture calls them. Raises DataError."""
     if not all(hasattr(config, key) for key in ("num_hidden_layers", "hidden_size", "vocab_size")):
         raise DataError(
-            f"a model of type {config.model_type!r} is multimodal or has several parts: save its text"
-            " model alone with save_pretrained, or choose a text-only model"
+            f"a model of type {config.model_type!r} is multimodal or has several parts, and only"
+            f" {', '.join(sorted(composite.TYPES))} can be trained on text in that form: save its"
+            " text model alone with save_pretrained, or choose a text-only model"
         )
     return {
         "layers": int(config.num_hidden_layers),

@@ -21,6 +21,7 @@ from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.folder import weight_files
+from murmura.swarm.huggingface.language_model import CachedSession
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.models.cut import Cut, cut_of
@@ -33,6 +34,11 @@ _TINY_VOCABULARY: Final = 64
 _TINY_TOKENS: Final = 12
 _STAGES: Final = 3
 _WHOLE_MODES: Final = "(collective and gossip train it whole)"
+_ACROSS_LAYERS: Final = {
+    "num_kv_shared_layers": "reuse the keys and values of earlier layers",
+    "hidden_size_per_layer_input": "each read their own embedding of the tokens",
+}
+"""Settings with which a layer needs more than the activations of the one before it."""
 _TOLERANCE: Final = 1e-4
 """Relative to the largest value. A correct split differs only by rounding from summation order."""
 
@@ -64,7 +70,7 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
     setattr(base, name, kept)
     base.config = copy.deepcopy(base.config)
     base.config.num_hidden_layers = len(cut.layers)
-    if getattr(base.config, "layer_types", None):
+    if getattr(base.config, "layer_types", None) and not _is_derived(base.config, "layer_types"):
         base.config.layer_types = base.config.layer_types[cut.layers.start : cut.layers.stop]
     if not cut.is_first:
         base.set_input_embeddings(None)
@@ -77,6 +83,11 @@ def cut_network(network: nn.Module, cut: Cut) -> CausalLm:
                 setattr(base, child, nn.Identity())
         cast("Any", network).set_output_embeddings(nn.Identity())
     return CausalLm(network, cut)
+
+
+def _is_derived(config: PreTrainedConfig, key: str) -> bool:
+    found = getattr(type(config), config.attribute_map.get(key, key), None)
+    return isinstance(found, property) and found.fset is None
 
 
 @offline()
@@ -104,6 +115,11 @@ def check_cut(folder: Path) -> None:
     """Check a tiny copy's split, forward and backward. Raises DataError naming the model."""
     config = open_config(folder, tied=False)
     kind = config.model_type
+    for key, feature in _ACROSS_LAYERS.items():
+        if getattr(config, key, 0):
+            raise DataError(
+                f"a pipeline cannot split this {kind!r} model, whose layers {feature} {_WHOLE_MODES}"
+            )
     try:
         difference = _difference(_tiny(config))
     except DataError:
@@ -135,7 +151,7 @@ def check_cached(folder: Path) -> None:
 
 def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
     """Return a config with narrow layers, and every other value as it is."""
-    heads = config.num_attention_heads
+    heads = getattr(config, "num_attention_heads", _STAGES)
     sizes = {
         "vocab_size": _TINY_VOCABULARY,
         "hidden_size": heads * _TINY_HEAD,
@@ -146,6 +162,8 @@ def _tiny(config: PreTrainedConfig) -> PreTrainedConfig:
         **dict.fromkeys(("pad_token_id", "bos_token_id", "eos_token_id"), None),
     }
     data = config.to_dict()
+    if "mamba_d_head" in data and not data.get("mamba_d_ssm"):  # its heads must fill the new width
+        sizes["mamba_d_head"] = config.mamba_expand * heads * _TINY_HEAD // config.mamba_n_heads
     named = {config.attribute_map.get(key, key): value for key, value in sizes.items()}
     known = {key: value for key, value in named.items() if key in data}
     layers = max(_STAGES, config.num_hidden_layers)
@@ -173,6 +191,10 @@ def _cached_difference(config: PreTrainedConfig) -> float:
         for stage, cache in zip(stages, caches, strict=True):
             x = cache.feed(stage, x)
     wanted = whole(tokens)[:, -1]
+    if getattr(whole.network, "_is_stateful", False):  # its recurrent form rounds differently
+        session = CachedSession(whole.network)
+        session.feed(tokens[0, :half].tolist())
+        x, wanted = x[:1], session.feed_each(tokens[0, half:].tolist())[-1:]
     return float((x[:, -1] - wanted).abs().max() / wanted.abs().max())
 
 

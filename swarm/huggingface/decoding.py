@@ -3,43 +3,71 @@
 from __future__ import annotations
 
 import inspect
-from typing import Any, cast
+from itertools import chain
+from typing import Any, Final, cast
 
+import torch
 from torch import Tensor
+from torch.utils._pytree import tree_leaves
 
 from murmura.swarm.huggingface.causal_lm import CausalLm
 from murmura.swarm.huggingface.language_model import context_of
 
+_STATES: Final = ("keys", "values", "conv_states", "recurrent_states")
+
 
 class DecoderCache:
-    """The keys and values of one sequence."""
+    """The keys, values and recurrent states of one sequence."""
 
     def __init__(self, stage: CausalLm) -> None:
         from transformers import DynamicCache
 
         network: Any = stage.network
+        self._has_state = False
         cache = DynamicCache(config=network.config)
         own = stage.cut.layers or range(len(cache.layers))
         self._layers = cache.layers[own.start : own.stop]
-        # Layers write under their index in the whole model, but positions and masks are read from
-        # the first slot of each attention type. Other stages' slots would always report length 0.
-        cache.layers = [self._layers[0]] * own.start + self._layers
+        cache.layers = [
+            layer if index in own else self._stand_in(layer, is_first=index == 0)
+            for index, layer in enumerate(cache.layers)
+        ]
         known = inspect.signature(network.forward).parameters
+        name = next((n for n in ("cache", "cache_params") if n in known), "past_key_values")
         self._options: dict[str, Any] = {
             "use_cache": True,
-            "cache" if "cache" in known else "past_key_values": cache,
+            name: cache,
         }
         if stage.cut.is_last and "logits_to_keep" in known:
             self._options["logits_to_keep"] = 1
 
+    def _stand_in(self, other: Any, *, is_first: bool) -> Any:
+        """Return what fills the slot of another stage's layer, which would always report length 0.
+
+        Layers write under their index in the whole model, but positions are read from the first
+        slot, and masks from the first of each kind.
+        """
+        from transformers.cache_utils import CacheLayerMixin
+
+        alike = (layer for layer in self._layers if type(layer) is type(other))
+        attending = (layer for layer in self._layers if isinstance(layer, CacheLayerMixin))
+        return next(
+            chain(alike, attending if is_first or isinstance(other, CacheLayerMixin) else ()), other
+        )
+
     @property
     def nbytes(self) -> int:
-        held = (getattr(layer, name, None) for layer in self._layers for name in ("keys", "values"))
-        return sum(tensor.nbytes for tensor in held if tensor is not None)
+        held = (getattr(layer, name, None) for layer in self._layers for name in _STATES)
+        return sum(
+            tensor.nbytes for tensor in tree_leaves(list(held)) if isinstance(tensor, Tensor)
+        )
 
     def feed(self, stage: CausalLm, x: Tensor) -> Tensor:
         """Like the stage's `forward` for the next tokens; logits may be those of the last one only."""
         network: Any = stage.network
+        if self._has_state and x.size(1) > 1:
+            # Some recurrent layers continue from their state only one token at a time.
+            return torch.cat([self.feed(stage, token) for token in torch.split(x, 1, dim=1)], dim=1)
+        self._has_state = getattr(network, "_is_stateful", False)
         inputs = {"input_ids": x.long()} if stage.cut.is_first else {"inputs_embeds": x}
         if stage.cut.is_last:
             return cast("Tensor", network(**inputs, **self._options).logits)

@@ -39,6 +39,12 @@ TOKENIZER_EXTRAS: Final = (
     *("tekken.json", "vocab.json", "vocab.txt", "merges.txt", "added_tokens.json"),
 )
 """Never parsed here, but copied to exports for converters. Hashed from version 2 of the list."""
+PROCESSOR_CONFIGS: Final = (
+    "preprocessor_config.json",
+    "processor_config.json",
+    "video_preprocessor_config.json",
+)
+"""Copied to exports for the image encoder. They are never parsed, hashed or received from peers."""
 _SINGLE: Final = "model.safetensors"
 _INDEX: Final = "model.safetensors.index.json"
 _SHARD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,100}\.safetensors")
@@ -195,7 +201,10 @@ def end_tokens(folder: Path) -> tuple[int, ...]:
     """Return all tokens at which the model stops generating."""
     for name in (GENERATION_CONFIG, CONFIG):
         if (folder / name).is_file():
-            value = read_json(folder / name).get("eos_token_id")
+            settings = read_json(folder / name)
+            value = settings.get("eos_token_id")
+            if value is None and isinstance(text := settings.get("text_config"), dict):
+                value = text.get("eos_token_id")
             listed = value if isinstance(value, list) else [value]
             if tokens := tuple(token for token in listed if type(token) is int and token >= 0):
                 return tokens

@@ -15,6 +15,7 @@ from murmura.swarm.huggingface.folder import (
     CONFIG,
     FILES,
     GGUF_SUFFIX,
+    PROCESSOR_CONFIGS,
     TOKENIZER_EXTRAS,
     check_files,
 )
@@ -42,7 +43,13 @@ def download(name: str) -> Path:
     try:
         return Path(
             snapshot_download(
-                name, allow_patterns=[*FILES, *TOKENIZER_EXTRAS, "model*.safetensors"]
+                name,
+                allow_patterns=[
+                    *FILES,
+                    *TOKENIZER_EXTRAS,
+                    *PROCESSOR_CONFIGS,
+                    "model*.safetensors",
+                ],
             )
         )
     except Exception as error:  # raised by several libraries and the network

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import torch
 from safetensors import SafetensorError
@@ -17,6 +17,10 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.progress import check_interrupt
 from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
 from murmura.swarm.state.tensor_file import TensorReader
+
+
+class Tensors(Protocol):
+    def __getitem__(self, name: str) -> Tensor: ...
 
 
 class Weights:
@@ -54,9 +58,9 @@ class Weights:
             for found in self._sources.keys() & ends:
                 self._sources = dict.fromkeys(ends, self._sources[found]) | self._sources
 
-    def covers(self, network: nn.Module) -> bool:
-        """Tell whether each tensor of the network, or of a stage of it, can be read by itself."""
-        return network.state_dict().keys() <= self._sources.keys()
+    def covers(self, names: Iterable[str]) -> bool:
+        """Tell whether each of these tensors can be read by itself."""
+        return self._sources.keys() >= set(names)
 
     def __getitem__(self, name: str) -> Tensor:
         """Read one tensor in its stored type."""
@@ -87,7 +91,7 @@ class Weights:
 
 
 @torch.no_grad()
-def fill(network: Any, weights: Weights | dict[str, Tensor], frozen_bits: int | None) -> None:
+def fill(network: Any, weights: Tensors, frozen_bits: int | None) -> None:
     """Replace a network's parameters and buffers. Tied parameters stay tied. Raises DataError.
 
     Args:

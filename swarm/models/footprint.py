@@ -49,6 +49,8 @@ def trained_parameters(model: Transformer, cut: Cut) -> int:
         return parameters_of(model, cut)
     all_linear = 7 * model.width + model.layer_parameters // model.width
     per_rank = min(all_linear, 4 * model.width * len(model.lora.targets))
+    if model.lora.expert_targets:  # each expert has its own, and is often narrower than the model
+        per_rank += 3 * model.layer_parameters // model.width
     return model.lora.rank * per_rank * len(cut.layers)
 
 
@@ -72,7 +74,12 @@ def optimizer_vectors(optimizer: OptimizerSpec) -> float:
 
 
 def temporary_bytes(model: Transformer, cut: Cut) -> int:
-    """Return what autograd holds while it adds up the gradient of an embedding or a head."""
+    """Return what autograd holds while it adds up the gradient of an embedding or a head.
+
+    For adapters on experts, it is one layer's weights, their sum with the adapters and its gradient.
+    """
+    if _adapts_experts(model):
+        return 3 * _layer_parameters(model) * DTYPE_BYTES[model.dtype]
     if frozen_bytes(model, cut) or not (cut.is_first or cut.is_last):
         return 0
     return 3 * _vocabulary(model) * model.width * DTYPE_BYTES[model.dtype]
@@ -114,6 +121,8 @@ class Activations:
     """What remains of a layer that is recomputed."""
     logit_bytes: int
     can_save: bool
+    must_recompute: bool = False
+    """Otherwise every layer would keep a float32 copy of its experts, with their adapters added."""
 
     @classmethod
     def of(cls, model: Transformer, cut: Cut) -> Activations:
@@ -126,6 +135,7 @@ class Activations:
             input_bytes=size * model.width,
             logit_bytes=size * _LOGIT_COPIES * _vocabulary(model) * cut.is_last,
             can_save=isinstance(model, HuggingFaceSpec),
+            must_recompute=_adapts_experts(model),
         )
 
     def size(self, tokens: int, savings: Savings) -> int:
@@ -144,6 +154,8 @@ class Activations:
 
     def savings(self, tokens: int, budget: int) -> Savings:
         """Return the fewest savings with which a microbatch fits, or all of them."""
+        if self.must_recompute:
+            return Savings(tokens > self.tokens_within(budget), recomputed_layers=self.layers)
         if not self.can_save or tokens <= self.tokens_within(budget):
             return Savings()
         excess = self.size(tokens, Savings(chunked_loss=True)) - budget
@@ -165,6 +177,10 @@ def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -
         enough *= 2
     fitting = activations.tokens_within(budget)
     return min(fitting, enough) if on_cpu else fitting
+
+
+def _adapts_experts(model: Transformer) -> bool:
+    return isinstance(model, HuggingFaceSpec) and bool(model.lora and model.lora.expert_targets)
 
 
 def _vocabulary(model: Transformer) -> int:

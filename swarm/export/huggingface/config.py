@@ -26,6 +26,8 @@ def export_config(source: Path, network: Any, dtype: str = "float32") -> dict[st
         "torch_dtype": dtype,
     }
     data["tie_word_embeddings"] = bool(config.tie_word_embeddings)
+    if "text_config" in config.sub_configs and data.get("text_config"):
+        data["text_config"]["tie_word_embeddings"] = data["tie_word_embeddings"]
     for key in data:
         if key == "tie_embedding" or config.attribute_map.get(key) == "tie_word_embeddings":
             data[key] = data["tie_word_embeddings"]

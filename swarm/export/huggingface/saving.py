@@ -15,6 +15,7 @@ from murmura.protocols.run import DataSpec, ExamplesSpec, HuggingFaceSpec, OwnDa
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.export.huggingface.composite import as_published
 from murmura.swarm.export.huggingface.config import export_config
 from murmura.swarm.export.huggingface.precision import check_dtype, converted, stored_dtype
 from murmura.swarm.export.huggingface.shards import STAGING, write_shards
@@ -30,6 +31,7 @@ from murmura.swarm.huggingface.folder import (
     ABOUT,
     CONFIG,
     GENERATION_CONFIG,
+    PROCESSOR_CONFIGS,
     TOKENIZER_EXTRAS,
     end_tokens,
     read_json,
@@ -91,7 +93,11 @@ def save_folder(
     _check_export(path, source, adapts=adapts)
     dtype = dtype or ("float32" if adapts else default_dtype(model, data))
     check_dtype(dtype)
-    trained = None if adapts else TrainedModel(model, parameters, original=merge == "original")
+    trained = (
+        None
+        if adapts
+        else as_published(TrainedModel(model, parameters, original=merge == "original"), model)
+    )
     chat = data.chat if isinstance(data, ExamplesSpec | OwnDataSpec) else turns
     stops, template = trained_format(source, chat, data)
     told = {key: about[key] for key in ("run", "run_id", "step")}
@@ -164,9 +170,9 @@ def _check_export(path: Path, source: Path, *, adapts: bool) -> None:
 
 def _copy_small_files(source: Path, path: Path) -> None:
     """Copy the tokenizer and the generation settings, keeping only allowed keys."""
-    for name in (*TOKENIZER_EXTRAS, TEMPLATE):
+    for name in (*TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS, TEMPLATE):
         (path / name).unlink(missing_ok=True)  # of an earlier export
-    for name in TOKENIZER_EXTRAS:
+    for name in (*TOKENIZER_EXTRAS, *PROCESSOR_CONFIGS):
         if (source / name).is_file():
             shutil.copyfile(source / name, path / name)
     for name in small_files_among([file.name for file in source.iterdir()]):

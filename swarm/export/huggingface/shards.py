@@ -12,6 +12,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from murmura.swarm.export.huggingface.composite import WithEncoders
 from murmura.swarm.export.huggingface.precision import converted
 from murmura.swarm.export.huggingface.trained import TrainedModel
 from murmura.swarm.huggingface.folder import weights_among
@@ -25,7 +26,7 @@ _SHARD_BYTES: Final = 5 * 10**9
 _INDEX: Final = "model.safetensors.index.json"
 
 
-def write_shards(path: Path, model: TrainedModel, dtype: str) -> None:
+def write_shards(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
     """Replace the weights in a directory. Raises DataError, OSError."""
     staging, existed = path / STAGING, path.exists()
     shutil.rmtree(staging, ignore_errors=True)
@@ -42,7 +43,7 @@ def write_shards(path: Path, model: TrainedModel, dtype: str) -> None:
             path.rmdir()
 
 
-def _write(path: Path, model: TrainedModel, dtype: str) -> None:
+def _write(path: Path, model: TrainedModel | WithEncoders, dtype: str) -> None:
     from huggingface_hub import split_state_dict_into_shards_factory
 
     def form(name: str) -> Tensor:
@@ -71,7 +72,9 @@ def _write(path: Path, model: TrainedModel, dtype: str) -> None:
         (path / _INDEX).write_text(json.dumps(index, indent=2) + "\n", "utf-8")
 
 
-def _published(model: TrainedModel, get: Callable[[str], Tensor]) -> Iterator[tuple[str, Tensor]]:
+def _published(
+    model: TrainedModel | WithEncoders, get: Callable[[str], Tensor]
+) -> Iterator[tuple[str, Tensor]]:
     """Yield the tensors in the architecture's published layout, which may split or combine siblings."""
     from transformers.core_model_loading import revert_weight_conversion
 

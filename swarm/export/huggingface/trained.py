@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from torch import Tensor
+from torch import Tensor, nn
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
@@ -14,6 +14,12 @@ from murmura.swarm.huggingface.causal_lm import PREFIX, open_weights, skeleton
 from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.folder import has_weights
 from murmura.swarm.huggingface.weights import as_frozen
+
+
+def forms_of(network: nn.Module) -> dict[str, Tensor]:
+    """Return what a file contains, with the parameters on the meta device. Tied ones appear once."""
+    own = {name for name, _ in (*network.named_parameters(), *network.named_buffers())}
+    return {name: tensor for name, tensor in network.state_dict().items() if name in own}
 
 
 class TrainedModel:
@@ -37,8 +43,7 @@ class TrainedModel:
             self.network = skeleton(open_config(folder, tied=False))
         state, own = self.network.state_dict(), dict(self.network.named_parameters())
         buffers = dict(self.network.named_buffers())
-        self.forms: dict[str, Tensor] = {n: t for n, t in state.items() if n in own or n in buffers}
-        """What a file contains, with the parameters on the meta device. Tied ones appear once."""
+        self.forms = forms_of(self.network)
         self._frozen = own.keys()
         self._merger = None
         if model.lora is not None:

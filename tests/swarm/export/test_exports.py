@@ -139,8 +139,8 @@ def test_unread_weights_never_lead_to_training_from_scratch(tmp_path, data, fold
         new(data, base)
 
 
-def test_a_multimodal_model_is_refused_by_name(tmp_path, data):
+def test_an_untested_multimodal_model_is_refused_by_name(tmp_path, data):
     base = write_family("gemma3", tmp_path / "base")
-    transformers.Gemma3Config().save_pretrained(base)
-    with pytest.raises(ConfigError, match="'gemma3' is multimodal"):
+    transformers.Llama4Config().save_pretrained(base)
+    with pytest.raises(ConfigError, match="'llama4' is multimodal"):
         new(data, base)
