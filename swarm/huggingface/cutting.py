@@ -21,7 +21,6 @@ from murmura.swarm.huggingface.config import open_config
 from murmura.swarm.huggingface.decoding import DecoderCache
 from murmura.swarm.huggingface.drawn import initialize, redraw
 from murmura.swarm.huggingface.folder import weight_files
-from murmura.swarm.huggingface.language_model import CachedSession
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.huggingface.weights import fill
 from murmura.swarm.models.cut import Cut, cut_of
@@ -191,10 +190,6 @@ def _cached_difference(config: PreTrainedConfig) -> float:
         for stage, cache in zip(stages, caches, strict=True):
             x = cache.feed(stage, x)
     wanted = whole(tokens)[:, -1]
-    if getattr(whole.network, "_is_stateful", False):  # its recurrent form rounds differently
-        session = CachedSession(whole.network)
-        session.feed(tokens[0, :half].tolist())
-        x, wanted = x[:1], session.feed_each(tokens[0, half:].tolist())[-1:]
     return float((x[:, -1] - wanted).abs().max() / wanted.abs().max())
 
 

@@ -11,7 +11,7 @@ from torch import Tensor
 from torch.utils._pytree import tree_leaves
 
 from murmura.swarm.huggingface.causal_lm import CausalLm
-from murmura.swarm.huggingface.language_model import context_of
+from murmura.swarm.huggingface.language_model import ONE_AT_A_TIME, context_of
 
 _STATES: Final = ("keys", "values", "conv_states", "recurrent_states")
 
@@ -23,7 +23,7 @@ class DecoderCache:
         from transformers import DynamicCache
 
         network: Any = stage.network
-        self._has_state = False
+        self._takes_one_token = False
         cache = DynamicCache(config=network.config)
         own = stage.cut.layers or range(len(cache.layers))
         self._layers = cache.layers[own.start : own.stop]
@@ -64,10 +64,9 @@ class DecoderCache:
     def feed(self, stage: CausalLm, x: Tensor) -> Tensor:
         """Like the stage's `forward` for the next tokens; logits may be those of the last one only."""
         network: Any = stage.network
-        if self._has_state and x.size(1) > 1:
-            # Some recurrent layers continue from their state only one token at a time.
+        if self._takes_one_token and x.size(1) > 1:
             return torch.cat([self.feed(stage, token) for token in torch.split(x, 1, dim=1)], dim=1)
-        self._has_state = getattr(network, "_is_stateful", False)
+        self._takes_one_token = network.config.model_type in ONE_AT_A_TIME
         inputs = {"input_ids": x.long()} if stage.cut.is_first else {"inputs_embeds": x}
         if stage.cut.is_last:
             return cast("Tensor", network(**inputs, **self._options).logits)

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import torch
 from torch import Tensor
@@ -25,6 +25,9 @@ from murmura.swarm.huggingface.stopping import stop_tokens
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.huggingface.tokens import open_tokenizer
 from murmura.swarm.inference.model import LanguageModel, Processor, Renderer, Session
+
+ONE_AT_A_TIME: Final = ("falcon_mamba", "jamba", "mamba", "zamba")
+"""Their scan ignores the cached state if it is given more than one token."""
 
 
 def language_model(
@@ -60,8 +63,7 @@ class CachedSession:
         return self._forward(tokens, self._options)[-1]
 
     def feed_each(self, tokens: Sequence[int]) -> Tensor:
-        if self._cache in self._options and getattr(self._network, "_is_stateful", False):
-            # Some recurrent layers continue from their state only one token at a time.
+        if self._cache in self._options and self._network.config.model_type in ONE_AT_A_TIME:
             return torch.stack([self.feed([token]) for token in tokens])
         options = {name: value for name, value in self._options.items() if name == self._cache}
         return self._forward(tokens, options)

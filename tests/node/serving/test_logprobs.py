@@ -14,6 +14,7 @@ from murmura.swarm.inference.completion import Completion
 from murmura.swarm.inference.sampling import Sampling
 from tests.node.serving.server import opened, served
 from tests.swarm.export.test_exports import load
+from tests.swarm.huggingface.current import write_current
 from tests.swarm.huggingface.families import write_family, write_tokenizer
 from tests.swarm.huggingface.folders import transformers
 
@@ -119,12 +120,11 @@ def test_a_byte_model_scores_its_prompt():
 
 
 @pytest.mark.slow
-def test_a_recurrent_model_scores_a_prompt_in_chunks():
-    torch.manual_seed(0)
-    config = transformers.MambaConfig(vocab_size=16, hidden_size=8, num_hidden_layers=2)
-    network, tokens = transformers.MambaForCausalLM(config).eval(), list(range(10))
+@pytest.mark.parametrize("name", ["mamba", "qwen3_5"])
+def test_a_recurrent_model_scores_a_prompt_in_chunks(tmp_path, name):
+    network, tokens = load(write_current(name, tmp_path)), list(range(5, 45))
     session = CachedSession(network)
     found = torch.cat([session.feed_each(tokens[:6]), session.feed_each(tokens[6:])])
     torch.testing.assert_close(
-        found.log_softmax(-1), logprobs_of(network, tokens), atol=1e-3, rtol=0
+        found.log_softmax(-1), logprobs_of(network, tokens), atol=1e-4, rtol=0
     )

@@ -1,5 +1,7 @@
 """Every current family in every way of training, against `transformers` and `peft`."""
 
+from pathlib import Path
+
 import pytest
 import torch
 from safetensors.torch import load_file
@@ -167,3 +169,9 @@ def test_what_the_causal_class_loads_beside_an_encoder(kind, data, tmp_path):
     assert {
         key.split("layers.")[1][0] for key in middle if "language_model" in key and "layers." in key
     } == {"1"}
+
+
+def test_the_manual_has_this_matrix():
+    split = [name for name in CURRENT if name not in NO_PIPELINE]
+    table = f"|---|---|\n| {', '.join(split)} | Yes |\n| {', '.join(NO_PIPELINE)} | No |\n"
+    assert table in (Path(__file__).parents[3] / "docs/run.md").read_text("utf-8")

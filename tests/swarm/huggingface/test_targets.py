@@ -4,7 +4,10 @@ import pytest
 
 from murmura.node.errors import ConfigError
 from murmura.node.run.file import check_data
+from murmura.swarm.huggingface.opening import stage_outline
+from murmura.swarm.models.footprint import Activations, trained_parameters, whole
 from tests.swarm.data.corpus.runs import faq, new, write_rows
+from tests.swarm.huggingface.current import write_current
 from tests.swarm.huggingface.families import write_family
 
 
@@ -29,3 +32,12 @@ def test_targets_that_match_nothing_are_refused(tmp_path, targets, stages, probl
 
 def test_stages_may_have_different_targets(tmp_path):
     assert check(tmp_path, ["embed_tokens", "lm_head"], 2)
+
+
+def test_experts_get_adapters_and_are_recomputed(tmp_path):
+    data = write_rows(tmp_path / "faq.jsonl", faq(3))
+    model = new(data, write_current("qwen3_moe", tmp_path / "m"), rank=2).model
+    assert model.lora.expert_targets == ("experts.down_proj", "experts.gate_up_proj")
+    assert Activations.of(model, whole(model)).savings(1, 1 << 40).recomputed_layers == model.layers
+    adapters = (p for p in stage_outline(model, whole(model)).parameters() if p.requires_grad)
+    assert 1 <= trained_parameters(model, whole(model)) / sum(p.numel() for p in adapters) < 3
