@@ -121,8 +121,8 @@ class Activations:
     """What remains of a layer that is recomputed."""
     logit_bytes: int
     can_save: bool
-    must_recompute: bool = False
-    """Otherwise every layer would keep a float32 copy of its experts, with their adapters added."""
+    expert_bytes: int = 0
+    """Per layer, not per token: the sum of its experts and their adapters, unless it is recomputed."""
 
     @classmethod
     def of(cls, model: Transformer, cut: Cut) -> Activations:
@@ -135,7 +135,7 @@ class Activations:
             input_bytes=size * model.width,
             logit_bytes=size * _LOGIT_COPIES * _vocabulary(model) * cut.is_last,
             can_save=isinstance(model, HuggingFaceSpec),
-            must_recompute=_adapts_experts(model),
+            expert_bytes=size * _layer_parameters(model) * _adapts_experts(model),
         )
 
     def size(self, tokens: int, savings: Savings) -> int:
@@ -146,15 +146,15 @@ class Activations:
         logits = tokens * self.logit_bytes
         if savings.chunked_loss:
             logits = min(logits, 4 * _LOGIT_COPIES * LOSS_CHUNK_LOGITS)
-        return tokens * layers + logits
+        return tokens * layers + logits + (self.layers - recomputed) * self.expert_bytes
 
     def tokens_within(self, budget: int) -> int:
         """Return how many tokens fit without savings."""
-        return budget // self.size(1, Savings())
+        return budget // (self.size(1, Savings()) - self.size(0, Savings()))
 
     def savings(self, tokens: int, budget: int) -> Savings:
         """Return the fewest savings with which a microbatch fits, or all of them."""
-        if self.must_recompute:
+        if self.expert_bytes and self.size(tokens, Savings()) > budget:
             return Savings(tokens > self.tokens_within(budget), recomputed_layers=self.layers)
         if not self.can_save or tokens <= self.tokens_within(budget):
             return Savings()

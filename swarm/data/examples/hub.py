@@ -78,8 +78,8 @@ def _download(
     lost = _lost(select(supported + others, card, subset, split), others)
     if sum(sizes[file] for file in lost) > sum(sizes[file] for file in files):
         raise DataError(
-            f"most of the dataset {name} is in an unsupported format ({listed(lost, 3)}): fetch it"
-            " with `hf download --repo-type dataset`, unpack or convert it, and pass the directory"
+            f"most of the dataset {name} is in an unsupported format ({listed(lost, 3)}): download it,"
+            " unpack or convert it, and pass the directory"
         )
     if not files:
         raise DataError(

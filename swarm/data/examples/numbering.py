@@ -1,4 +1,4 @@
-"""Decide once per file what the numbers in a multiple-choice table's answer column mean."""
+"""Decide once per file whether a multiple-choice table's answers are indices, and from 0 or 1."""
 
 from __future__ import annotations
 

@@ -34,10 +34,13 @@ def test_stages_may_have_different_targets(tmp_path):
     assert check(tmp_path, ["embed_tokens", "lm_head"], 2)
 
 
-def test_experts_get_adapters_and_are_recomputed(tmp_path):
+def test_experts_get_adapters_whose_memory_is_counted(tmp_path):
     data = write_rows(tmp_path / "faq.jsonl", faq(3))
     model = new(data, write_current("qwen3_moe", tmp_path / "m"), rank=2).model
     assert model.lora.expert_targets == ("experts.down_proj", "experts.gate_up_proj")
-    assert Activations.of(model, whole(model)).savings(1, 1 << 40).recomputed_layers == model.layers
+    activations = Activations.of(model, whole(model))
+    copies = 4 * model.layers * model.layer_parameters
+    assert activations.savings(1, copies).recomputed_layers == model.layers
+    assert activations.savings(1, 2 * copies).recomputed_layers == 0
     adapters = (p for p in stage_outline(model, whole(model)).parameters() if p.requires_grad)
     assert 1 <= trained_parameters(model, whole(model)) / sum(p.numel() for p in adapters) < 3
