@@ -114,9 +114,8 @@ def _call_stop(template: Template, chat: ChatFormat, call: str, answered: str) -
     """Return the token that ends a message with calls, unless it is that of answers."""
     ending = call.rpartition(CALL_VALUE)[2]
     if template.is_open_ended:
-        found = _special_tokens(template, answered.rpartition(CALL_VALUE)[2].removeprefix(ending))[
-            :1
-        ]
+        following = answered.rpartition(CALL_VALUE)[2].removeprefix(ending)
+        found = _special_tokens(template, following)[:1]
     else:
         found = [] if chat.stop in ending else _special_tokens(template, ending)[-1:]
     return "".join(token for token in found if token != chat.stop)

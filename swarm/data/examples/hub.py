@@ -117,5 +117,5 @@ def _check_space(name: str, commit: str, sizes: Mapping[str, int]) -> None:
     if needed > free:
         raise DataError(
             f"the dataset {name} needs {needed / 1e9:,.1f} GB, but {cache} has {free / 1e9:,.1f} GB"
-            " free: choose a smaller --subset or --split, or set HF_HUB_CACHE to another disk"
+            " free: choose a smaller subset or split, or set HF_HUB_CACHE to another disk"
         )

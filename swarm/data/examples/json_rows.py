@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, TextIO
+from typing import Any, TextIO
 
 from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.examples.json_scanner import Scanner
@@ -12,17 +12,16 @@ from murmura.swarm.data.examples.messages import is_message
 from murmura.swarm.data.examples.row import Row, items_of
 from murmura.swarm.data.examples.splits import split_named
 
-_COLUMNS_MAX: Final = 256
-
 
 def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> Iterator[Row]:
     """Yield the rows of a seekable stream. Raises UnreadableError."""
-    scanner = Scanner(stream)
+    scanner, problem = Scanner(stream), ""
     opening = scanner.peek()
     try:
         first = scanner.value()
-    except UnreadableError:
+    except UnreadableError as error:
         is_container = opening in ("[", "{")  # too large for a row; a syntax error will recur
+        problem = str(error) if transposes else ""
     else:
         is_alone = not scanner.peek()
         if is_alone and transposes and (rows := _transposed(first, layouts)):
@@ -32,11 +31,7 @@ def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> I
     stream.seek(0)
     scanner = Scanner(stream)
     if is_container:
-        yield from (
-            _list_rows(scanner)
-            if opening == "["
-            else _wrapped_rows(scanner, layouts if transposes else None)
-        )
+        yield from _list_rows(scanner) if opening == "[" else _wrapped_rows(scanner, problem)
     while scanner.peek():
         position = f"line {scanner.line}"
         yield from (Row(cells, position) for cells in _cells(scanner.value()))
@@ -45,24 +40,33 @@ def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> I
 def _transposed(value: Any, layouts: Layouts) -> list[dict[str, Any]]:
     """Return the rows of an object of columns, or of another of pandas' orientations."""
     match value:
-        case {"columns": [*names], "data": [[*_], *_] as rows} if all(
-            isinstance(n, str) for n in names
-        ):
-            return [dict(zip(names, items_of(row), strict=False)) for row in rows]
-        case dict() if value and all(
-            isinstance(v, dict) and not is_message(v) for v in value.values()
-        ):
-            if not layouts.of_row(value) and all(map(layouts.of_row, value.values())):
-                return list(value.values())
-            index = next(iter(value.values())).keys()
-            if all(column.keys() == index for column in value.values()):
-                return [{name: column[key] for name, column in value.items()} for key in index]
-        case dict() if len(value) > 1 and all(_is_list_of_rows(v, layouts) for v in value.values()):
-            if layouts.of_row(value) and len(set(map(len, value.values()))) == 1:
-                return [
-                    dict(zip(value, row, strict=True)) for row in zip(*value.values(), strict=True)
-                ]
+        case {"columns": [str(), *_] as names, "data": [[*_], *_] as rows}:
+            return [dict(zip(map(str, names), items_of(row), strict=False)) for row in rows]
+        case dict() if all(key.isdecimal() and isinstance(value[key], dict) for key in value):
+            return list(value.values())
+        case dict():
+            return _indexed_rows(value, layouts) or _zipped_rows(value, layouts)
     return []
+
+
+def _indexed_rows(value: dict[str, Any], layouts: Layouts) -> list[dict[str, Any]]:
+    """Columns map an index to their cells. Other keys beside them are metadata."""
+    columns = {k: v for k, v in value.items() if isinstance(v, dict) and not is_message(v)}
+    indices = [column.keys() for column in columns.values()]
+    index = dict.fromkeys(key for keys in indices for key in keys)
+    layout = layouts.of_row(value)
+    is_table = layout == layouts.of_row(columns) if layout else len(columns) == len(value)
+    if not is_table or not any(keys == index.keys() for keys in indices):
+        return []
+    return [{name: cells[key] for name, cells in columns.items() if key in cells} for key in index]
+
+
+def _zipped_rows(value: dict[str, Any], layouts: Layouts) -> list[dict[str, Any]]:
+    columns = {k: v for k, v in value.items() if _is_list_of_rows(v, layouts)}
+    layout, lengths = layouts.of_row(value), set(map(len, columns.values()))
+    if not layout or layout != layouts.of_row(columns) or len(columns) < 2 or len(lengths) > 1:
+        return []
+    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
 
 
 def _is_container(value: Any, layouts: Layouts) -> bool:
@@ -81,22 +85,18 @@ def _is_list_of_rows(value: Any, layouts: Layouts) -> bool:
     )
 
 
-def _wrapped_rows(scanner: Scanner, layouts: Layouts | None) -> Iterator[Row]:
-    """With `layouts`, refuse an object of columns that was too large to transpose."""
-    columns: list[str] = []
-    has_lists = False
+def _wrapped_rows(scanner: Scanner, problem: str) -> Iterator[Row]:
+    """`problem` is why the object could not be read whole, as one without lists must be."""
     for _ in scanner.entries("{", "}"):
         key = str(scanner.value())
         scanner.expect(":")
         if scanner.peek() == "[":
-            has_lists = True
+            problem = ""
             yield from _list_rows(scanner, key)
-        elif isinstance(scanner.value(), dict) and len(columns) < _COLUMNS_MAX:
-            columns.append(key)
-    if layouts and not has_lists and layouts.of_header(tuple(columns)):
-        raise UnreadableError(
-            'is too large for an object of columns: save it with `orient="records"`'
-        )
+        else:
+            scanner.value()
+    if problem:
+        raise UnreadableError(f'{problem}; save a table from pandas with `orient="records"`')
 
 
 def _list_rows(scanner: Scanner, key: str = "") -> Iterator[Row]:

@@ -62,7 +62,7 @@ def _readings(row: Row, layouts: Layouts) -> dict[str, str]:
     if not (isinstance(choices, list) and all(isinstance(each, str) for each in choices)):
         return {}
     found = {_LITERAL: answer} if answer in choices else {}
-    if re.fullmatch("[0-9]{1,4}", answer):
-        indices = {name: int(answer) - first for name, first in _FIRST.items()}
+    if number := re.fullmatch(r"([0-9]{1,4})(\.0)?", answer):  # pandas makes floats of gaps
+        indices = {name: int(number[1]) - first for name, first in _FIRST.items()}
         found |= {name: choices[at] for name, at in indices.items() if 0 <= at < len(choices)}
     return found

@@ -48,6 +48,8 @@ def write_csv(path, rows):
     [
         {"question": {"0": "Q", "1": "R"}, "answer": {"0": "A", "1": "B"}},
         {"question": ["Q", "R"], "answer": ["A", "B"]},
+        {"question": ["Q", "R"], "answer": ["A", "B"], "version": 2},
+        {"question": {"0": "Q", "1": "R", "2": "S"}, "answer": {"0": "A", "1": "B"}, "version": 2},
         {"0": QA, "1": {"question": "R", "answer": "B"}},
         {"columns": ["question", "answer"], "index": [0, 1], "data": [["Q", "A"], ["R", "B"]]},
         {"messages": {"0": chat("Q", "A"), "1": chat("R", "B")}},
@@ -75,6 +77,18 @@ def test_content_parts_and_weights(tmp_path, row, expected):
     assert sketches(write(tmp_path / "a.json", jsonl(row))) == [expected]
 
 
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('{"question": {"0": "Q"}, "answer": {"0": "A"},}', "not valid JSON"),
+        (json.dumps(dict.fromkeys(("train", "test"), QA)), "has no column"),
+    ],
+)
+def test_other_objects_of_objects_are_refused(tmp_path, text, problem):
+    with pytest.raises(DataError, match=problem):
+        read(write(tmp_path / "a.json", text))
+
+
 def test_reasoning_and_calls_as_parts(tmp_path):
     call = parts('{"name": "clock", "arguments": {}}', key="value", kind="tool_call")
     row = {"messages": chat("Q", parts("R", key="value", kind="reasoning") + call)}
@@ -86,7 +100,7 @@ def test_reasoning_and_calls_as_parts(tmp_path):
 @pytest.mark.parametrize("form", ["jsonl", "json in csv", "numpy in csv"])
 @pytest.mark.parametrize(
     ("answers", "expected"),
-    [([1, 2], ["saddle", "wheel"]), ([1, 3], ["bell", "wheel"]), ([0, 9], ["bell", "9"])],
+    [([1, 2], ["saddle", "wheel"]), ([1.0, 3.0], ["bell", "wheel"]), ([0, 9], ["bell", "9"])],
 )
 def test_the_numbering_of_choices_is_decided_per_file(tmp_path, form, answers, expected):
     cell = {"jsonl": CHOICES, "json in csv": json.dumps(CHOICES), "numpy in csv": np.array(CHOICES)}
