@@ -129,7 +129,7 @@ def dataset_options(function: F) -> F:
     """Add `text_options`, and those that choose a dataset's columns, subset and split."""
     for flag, text in (
         ("--subset", "Configuration of a dataset that has several."),
-        ("--split", "Split of the dataset to train on, or `all`."),
+        ("--split", "Split to train on, or `all`."),
         ("--messages-column", "Column with a list of messages."),
         ("--system-column", "Column with the system prompt."),
         ("--answer-column", "Column with the answer."),

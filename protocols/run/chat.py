@@ -38,17 +38,17 @@ class ToolFormat:
     id_length: Annotated[int, Range(0, 64)] = 0
     """The length that call IDs must have. 0 allows any."""
     definitions: Literal["json", "function", "gemma", "typescript", "xml"] = "json"
-    """The notation of a definition. `function` is JSON without the outer object."""
+    """Their notation. `function` omits the outer JSON object."""
     arguments: Literal["json", "gemma", "pairs"] = "json"
-    """The notation of a call's arguments. `pairs` has a `key` and a `value` slot for each."""
+    """Their notation. `pairs` uses `key` and `value` slots."""
     python_values: bool = False
-    """Outside JSON, constants are written as in Python."""
+    """Constants are written as in Python."""
     stop: _Short = ""
-    """The token that ends a message with calls, in the slot `call_stop`, if it has its own."""
+    """Replaces the stop token after calls."""
     prompt_suffix: _Short | None = None
-    """Replaces the format's `prompt_suffix` after a result."""
+    """Replaces `prompt_suffix` after a result."""
     empty_reasoning: bool = False
-    """Every assistant message after the last question has a reasoning block."""
+    """Messages after the last question always have a reasoning block."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,13 +84,13 @@ class ChatFormat:
     """The text between adjacent slots, under keys such as `user-assistant`."""
     tools: ToolFormat | None = None
     stop_last_only: bool = False
-    """Only the last answer ends with `stop`, so each answer is learned in its own sequence."""
+    """Only the last answer ends with `stop`."""
     closed_suffix: bool = False
-    """`prompt_suffix` is an empty reasoning block that the template omits from answers."""
+    """`prompt_suffix` is a closed reasoning block."""
     keep_newlines: bool = False
-    """An answer that follows reasoning keeps its leading line breaks."""
+    """Answers after reasoning keep leading line breaks."""
     thinking: bool = False
-    """The template was given `enable_thinking`, because the data has reasoning."""
+    """The template was given `enable_thinking`."""
 
     def __post_init__(self) -> None:
         if sum(len(text.encode()) for text in self.separators.values()) > SEPARATOR_BYTES_MAX:

@@ -131,7 +131,7 @@ class ExamplesSpec(DocumentsSpec):
     subset: _Column = ""
     """The configuration to read, in a dataset that has several."""
     train_split: _Column = ""
-    """The dataset's split to train on, or `all`. Empty: those that are named for training."""
+    """The split to train on, or `all`."""
     chat: ChatFormat | None = None
     """Required if there are conversations."""
     skip: Annotated[tuple[Natural, ...], Size(0, SKIP_MAX)] = ()
@@ -166,7 +166,7 @@ class LocalFiles:
     subset: _Column = field(default="", compare=False)
     """The configuration to read, if this member's dataset has several."""
     train_split: _Column = field(default="", compare=False)
-    """The split of this member's dataset to train on."""
+    """This member's split to train on."""
     column: _Column = field(default="", compare=False)
     """A column of this member's tables to read as plain text."""
     columns: ColumnsSpec | None = field(default=None, compare=False)

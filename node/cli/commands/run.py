@@ -48,7 +48,7 @@ _SETTINGS = {
         "system_column": ("NAME", "Column with the system prompt."),
         "messages_column": ("NAME", "Column with a list of messages."),
         "subset": ("NAME", "Configuration of a dataset that has several."),
-        "split": ("NAME", "Split of the dataset to train on, or `all`."),
+        "split": ("NAME", "Split to train on, or `all`."),
         "encoding": ("NAME", "Encoding of non-Unicode files, e.g. cp1252."),
     },
     "Compute": {
