@@ -28,7 +28,7 @@ from murmura.swarm.data.places import files_of, ordered, taken_literally
 from murmura.swarm.data.tables import ROWS_WITHOUT
 
 _HELD_OUT: Final = ("validation", "test")
-_ALL: Final = f"use everything with `--split {EVERYTHING}`"
+_ALL: Final = "use everything with `murmura new PATH --split all`"
 _PURPOSES: Final = {
     "train": "training",
     "validation": "validation",
@@ -81,7 +81,9 @@ def _files_to_read(
     for name in selection.unassigned:
         report.skip_file(name, "is outside the dataset's splits", paths[name].stat().st_size)
     if selection.merged:
-        report.advise(f"The splits {listed(selection.merged)} are merged; --split NAME chooses one")
+        report.advise(
+            f"The splits {listed(selection.merged)} are merged; `murmura new PATH --split NAME` chooses one"
+        )
     if selection.files and set(selection.files.values()) <= {"validation", "test"}:
         if not Path(place).expanduser().is_dir():  # the user named these files
             return dict.fromkeys(selection.files, "train")
