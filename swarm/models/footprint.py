@@ -49,6 +49,8 @@ def trained_parameters(model: Transformer, cut: Cut) -> int:
         return parameters_of(model, cut)
     all_linear = 7 * model.width + model.layer_parameters // model.width
     per_rank = min(all_linear, 4 * model.width * len(model.lora.targets))
+    if model.lora.expert_targets:  # each expert has its own, and is often narrower than the model
+        per_rank += 3 * model.layer_parameters // model.width
     return model.lora.rank * per_rank * len(cut.layers)
 
 
@@ -72,7 +74,12 @@ def optimizer_vectors(optimizer: OptimizerSpec) -> float:
 
 
 def temporary_bytes(model: Transformer, cut: Cut) -> int:
-    """Return what autograd holds while it adds up the gradient of an embedding or a head."""
+    """Return what autograd holds while it adds up the gradient of an embedding or a head.
+
+    For adapters on experts, it is one layer's weights, their sum with the adapters and its gradient.
+    """
+    if _adapts_experts(model):
+        return 3 * _layer_parameters(model) * DTYPE_BYTES[model.dtype]
     if frozen_bytes(model, cut) or not (cut.is_first or cut.is_last):
         return 0
     return 3 * _vocabulary(model) * model.width * DTYPE_BYTES[model.dtype]
@@ -114,6 +121,8 @@ class Activations:
     """What remains of a layer that is recomputed."""
     logit_bytes: int
     can_save: bool
+    expert_bytes: int = 0
+    """Per layer, not per token: the sum of its experts and their adapters, unless it is recomputed."""
 
     @classmethod
     def of(cls, model: Transformer, cut: Cut) -> Activations:
@@ -126,6 +135,7 @@ class Activations:
             input_bytes=size * model.width,
             logit_bytes=size * _LOGIT_COPIES * _vocabulary(model) * cut.is_last,
             can_save=isinstance(model, HuggingFaceSpec),
+            expert_bytes=size * _layer_parameters(model) * _adapts_experts(model),
         )
 
     def size(self, tokens: int, savings: Savings) -> int:
@@ -136,14 +146,16 @@ class Activations:
         logits = tokens * self.logit_bytes
         if savings.chunked_loss:
             logits = min(logits, 4 * _LOGIT_COPIES * LOSS_CHUNK_LOGITS)
-        return tokens * layers + logits
+        return tokens * layers + logits + (self.layers - recomputed) * self.expert_bytes
 
     def tokens_within(self, budget: int) -> int:
         """Return how many tokens fit without savings."""
-        return budget // self.size(1, Savings())
+        return budget // (self.size(1, Savings()) - self.size(0, Savings()))
 
     def savings(self, tokens: int, budget: int) -> Savings:
         """Return the fewest savings with which a microbatch fits, or all of them."""
+        if self.expert_bytes and self.size(tokens, Savings()) > budget:
+            return Savings(tokens > self.tokens_within(budget), recomputed_layers=self.layers)
         if not self.can_save or tokens <= self.tokens_within(budget):
             return Savings()
         excess = self.size(tokens, Savings(chunked_loss=True)) - budget
@@ -165,6 +177,10 @@ def microbatch_tokens(model: Transformer, budget: int | None, *, on_cpu: bool) -
         enough *= 2
     fitting = activations.tokens_within(budget)
     return min(fitting, enough) if on_cpu else fitting
+
+
+def _adapts_experts(model: Transformer) -> bool:
+    return isinstance(model, HuggingFaceSpec) and bool(model.lora and model.lora.expert_targets)
 
 
 def _vocabulary(model: Transformer) -> int:

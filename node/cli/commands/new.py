@@ -357,14 +357,14 @@ def _is_current(run_file: Path) -> bool:
     return True
 
 
-def data_on_disk(place: str, subset: str = "") -> str:
+def data_on_disk(place: str, subset: str = "", split: str = "") -> str:
     """Return the location of the data, after fetching a Hugging Face Hub dataset. Raises ConfigError."""
     from murmura.node.errors import ConfigError
     from murmura.swarm.data.errors import DataError
     from murmura.swarm.data.examples.hub import locate
 
     try:
-        return locate(place, subset=subset)
+        return locate(place, subset=subset, split=split, say=_say)
     except DataError as error:
         raise ConfigError(str(error)) from error
 
@@ -409,6 +409,7 @@ def run_file_for(
     from murmura.node.create.byte_model import name_of
     from murmura.node.create.run_file import Choices, create_corpus_run_file, create_run_file
     from murmura.node.create.sized_model import create_model
+    from murmura.node.errors import ConfigError
 
     if options.get("own"):  # members see the name, so it must not come from a path
         name = name or f"shared-{secrets.token_hex(3)}"
@@ -418,9 +419,14 @@ def run_file_for(
         model = str(create_model(size, tokenizer, **shape))
     choices = Choices(name=name, model=model_on_disk(model), **options)
     if corpus := _corpus_at(place, choices.model, options, shards=shards, is_sized=bool(size)):
+        if choices.split:
+            raise ConfigError(
+                "shards always come from the training split",
+                "remove the split, or read the data whole with `murmura new PATH --no-shards`",
+            )
         return create_corpus_run_file(corpus, choices, _say)
     # The path is absolute because a service runs in another working directory.
-    pattern = Path(data_on_disk(place, options.get("subset", ""))).expanduser().absolute()
+    pattern = Path(data_on_disk(place, choices.subset, choices.split)).expanduser().absolute()
     return create_run_file(str(pattern), choices, _say)
 
 

@@ -13,27 +13,64 @@ from murmura.swarm.data.examples.row import Row, items_of
 from murmura.swarm.data.examples.splits import split_named
 
 
-def json_rows(stream: TextIO, layouts: Layouts) -> Iterator[Row]:
+def json_rows(stream: TextIO, layouts: Layouts, *, transposes: bool = True) -> Iterator[Row]:
     """Yield the rows of a seekable stream. Raises UnreadableError."""
-    is_container = _is_container(Scanner(stream), layouts)
+    scanner, problem = Scanner(stream), ""
+    opening = scanner.peek()
+    try:
+        first = scanner.value()
+    except UnreadableError as error:
+        is_container = opening in ("[", "{")  # too large for a row; a syntax error will recur
+        problem = str(error) if transposes else ""
+    else:
+        is_alone = not scanner.peek()
+        if is_alone and transposes and (rows := _transposed(first, layouts)):
+            yield from (Row(cells, f"row {number}") for number, cells in enumerate(rows, 1))
+            return
+        is_container = is_alone and _is_container(first, layouts)
     stream.seek(0)
     scanner = Scanner(stream)
     if is_container:
-        yield from _list_rows(scanner) if scanner.peek() == "[" else _wrapped_rows(scanner)
+        yield from _list_rows(scanner) if opening == "[" else _wrapped_rows(scanner, problem)
     while scanner.peek():
         position = f"line {scanner.line}"
         yield from (Row(cells, position) for cells in _cells(scanner.value()))
 
 
-def _is_container(scanner: Scanner, layouts: Layouts) -> bool:
-    """Tell whether the first value holds the rows, instead of being the first of them."""
-    opening = scanner.peek()
-    try:
-        value = scanner.value()
-    except UnreadableError:
-        return opening in ("[", "{")  # too large for a row; a syntax error will recur
-    if scanner.peek():
-        return False
+def _transposed(value: Any, layouts: Layouts) -> list[dict[str, Any]]:
+    """Return the rows of an object of columns, or of another of pandas' orientations."""
+    match value:
+        case {"columns": [str(), *_] as names, "data": [[*_], *_] as rows}:
+            return [dict(zip(map(str, names), items_of(row), strict=False)) for row in rows]
+        case dict() if all(key.isdecimal() and isinstance(value[key], dict) for key in value):
+            return list(value.values())
+        case dict():
+            return _indexed_rows(value, layouts) or _zipped_rows(value, layouts)
+    return []
+
+
+def _indexed_rows(value: dict[str, Any], layouts: Layouts) -> list[dict[str, Any]]:
+    """Columns map an index to their cells. Other keys beside them are metadata."""
+    columns = {k: v for k, v in value.items() if isinstance(v, dict) and not is_message(v)}
+    indices = [column.keys() for column in columns.values()]
+    index = dict.fromkeys(key for keys in indices for key in keys)
+    layout = layouts.of_row(value)
+    is_table = layout == layouts.of_row(columns) if layout else len(columns) == len(value)
+    if not is_table or not any(keys == index.keys() for keys in indices):
+        return []
+    return [{name: cells[key] for name, cells in columns.items() if key in cells} for key in index]
+
+
+def _zipped_rows(value: dict[str, Any], layouts: Layouts) -> list[dict[str, Any]]:
+    columns = {k: v for k, v in value.items() if _is_list_of_rows(v, layouts)}
+    layout, lengths = layouts.of_row(value), set(map(len, columns.values()))
+    if not layout or layout != layouts.of_row(columns) or len(columns) < 2 or len(lengths) > 1:
+        return []
+    return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+
+
+def _is_container(value: Any, layouts: Layouts) -> bool:
+    """Tell whether a file's only value holds the rows, instead of being one."""
     if isinstance(value, dict):
         lists = {key for key in value if _is_list_of_rows(value[key], layouts)}
         layout = layouts.of_row(value)
@@ -48,14 +85,18 @@ def _is_list_of_rows(value: Any, layouts: Layouts) -> bool:
     )
 
 
-def _wrapped_rows(scanner: Scanner) -> Iterator[Row]:
+def _wrapped_rows(scanner: Scanner, problem: str) -> Iterator[Row]:
+    """`problem` is why the object could not be read whole, as one without lists must be."""
     for _ in scanner.entries("{", "}"):
         key = str(scanner.value())
         scanner.expect(":")
         if scanner.peek() == "[":
+            problem = ""
             yield from _list_rows(scanner, key)
         else:
             scanner.value()
+    if problem:
+        raise UnreadableError(f'{problem}; save a table from pandas with `orient="records"`')
 
 
 def _list_rows(scanner: Scanner, key: str = "") -> Iterator[Row]:

@@ -15,9 +15,9 @@ from typing import Final
 
 from murmura.protocols.run.files import NamedFile
 from murmura.protocols.run.shard_list import distinct
-from murmura.protocols.shown import shown
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.card import CARD
+from murmura.swarm.data.hub_errors import explained
 from murmura.swarm.data.shards.selection import training_shards
 from murmura.swarm.huggingface.extra import needs_extra
 
@@ -126,7 +126,6 @@ class HubDataset:
         except DataError:
             raise
         except Exception as error:  # the Hub client and its transports share no base class
-            cause = " ".join(str(error).split()) or type(error).__name__
             raise DataError(
-                f"the Hugging Face Hub does not provide {self.name}: {shown(cause[:300])}"
+                f"the Hugging Face Hub does not provide {self.name}: {explained(error)}"
             ) from error
