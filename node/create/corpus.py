@@ -10,6 +10,7 @@ from typing import Final
 from murmura.node.create.created_files import store_created
 from murmura.protocols.run import HuggingFaceSpec, ShardsSpec
 from murmura.protocols.run.files import list_of
+from murmura.protocols.shown import counted
 from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.shards.opening import CACHE_BYTES, SHARD_LIST
@@ -69,12 +70,12 @@ def shards_table(
 def _summary(found: ShardSurvey, context: int) -> Iterator[str]:
     data = found.data
     origin = f" of {data.hub} at commit {data.revision[:12]}" if data.hub else ""
-    yield f"Corpus: {len(found.shards):,} distinct shards{origin}, of which {found.sampled} were sampled"
+    yield f"Corpus: {counted(len(found.shards), 'training shard')}{origin}, {found.sampled} sampled"
     yield (
         f"Training: an estimated {data.training_tokens:,} tokens per pass, packed into sequences"
         f" of {context:,}"
     )
-    yield f"Validation: {data.held_out_sequences:,} sequences"
+    yield f"Validation: {counted(data.held_out_sequences, 'sequence')} of these shards; other splits are not used"
     if found.unusable_rows:
         yield f"Skipped: {found.unusable_rows:,} rows of the sample have no text"
     advice = "; see `murmura run --shard-cache-mb N`" if found.cache_bytes > CACHE_BYTES else ""

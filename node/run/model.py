@@ -26,6 +26,8 @@ def open_model(path: str | os.PathLike[str]) -> TextModel | TokenTextModel:
         return _open_folder(file)
     hint = "`murmura export PATH` writes a model"
     if not file.is_file():
+        if len(file.parts) == 2 and not file.parent.exists():
+            hint += ", and `hf download NAME` prints the directory of a Hub model"
         raise ConfigError(
             f"there is no file or directory {file}", f"{hint}; `murmura chat` needs no export"
         )

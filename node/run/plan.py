@@ -8,7 +8,7 @@ from typing import Final
 
 from murmura.node.modes import MODES, info_of
 from murmura.node.run.forecast import Machine as Memory
-from murmura.node.run.forecast import forecasts, largest_need, program_bytes
+from murmura.node.run.forecast import forecasts, largest_need, peak, program_bytes
 from murmura.protocols.run import RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
 from murmura.swarm.mode_info import Machine, Scaling, StepLoad
@@ -97,10 +97,12 @@ def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
 
 
 def with_memory(found: Plan, run: RunSpec, memory: Memory | None) -> Plan:
-    """Add whether machines with this much memory can train the run."""
+    """Add whether machines with this much memory can train the run, and how much they use."""
     if memory is None or (need := largest_need(run, memory)) is None:
         return found
-    return replace(found, least_memory=need, fits=memory.holds(need))
+    peaks = (peak(run, part, memory) for part in forecasts(run))
+    used = max(each.host_bytes + each.gpu_bytes for each in peaks)
+    return replace(found, memory_bytes=used, least_memory=need, fits=memory.holds(need))
 
 
 def fit_machine(

@@ -123,7 +123,7 @@ if TYPE_CHECKING:
     type=click.IntRange(1, 1024),
     default=None,
     metavar="N",
-    help="Split the model into N pipeline stages, if it does not fit on one machine. Requires --model.",
+    help="Split the model into N pipeline stages, if it does not fit on one machine. Requires --model or --size.",
 )
 @click.option(
     "--lora",
@@ -140,14 +140,14 @@ if TYPE_CHECKING:
 @click.option(
     "--optimizer-bits",
     type=click.Choice([8, 32]),
-    help="Bits per value of the optimizer state. Requires --model. [default: 32, or 8 to fit]",
+    help="Bits per value of the optimizer state. Requires --model or --size. [default: 32, or 8 to fit]",
 )
 @click.option(
     "--memory",
     type=MemorySizes(),
     metavar="SIZE[,...]",
     help="Plan for machines with this much memory, e.g. 16GB. Several sizes create a pipeline with"
-    " a stage for each. Requires --model. [default: this machine's]",
+    " a stage for each. Requires --model or --size. [default: this machine's]",
 )
 @click.option(
     "--upload",

@@ -176,6 +176,7 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
             f"{row.mode:<12}{row.samples_per_second:>12,.1f}{row.times_one_machine:>10.1f}x"
             f"{duration(row.seconds):>16}{memory:>11}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
+    yield "Memory is a node's peak, host and GPU together. With less free memory, it uses less."
     samples = (run.training.steps - run.first_step) * run.training.batch
     for row in planned.plans:
         if (times := round(row.samples_per_second * row.seconds / samples)) > 1:
@@ -187,9 +188,11 @@ def _lines(planned: Planned, run: RunSpec, nodes: int, upload: float) -> Iterato
         if row.least_memory:
             verdict = "fits" if row.fits else "does not fit"
             yield f"In {row.mode} mode, the run {verdict}: a node needs at least {row.least_memory}."
+        if row.fits is False and row.mode == run.mode:
+            yield "`murmura new PATH --memory SIZE` chooses settings that fit."
         if row.join_seconds is not None and row.mode == run.mode and not planned.scaling:
             yield f"A further machine joins in about {duration(row.join_seconds)}."
-    yield from (f"No forecast for {reason}" for reason in planned.impossible)
+    yield from (f"Not compared with the mode {reason}" for reason in planned.impossible)
     if planned.scaling:
         yield from _scaling_lines(planned)
         return

@@ -79,7 +79,7 @@ def _files_to_read(
     for name in selection.metadata:
         report.skip_file(name, "is metadata")
     for name in selection.unassigned:
-        report.skip_file(name, "is outside the dataset's splits", paths[name].stat().st_size)
+        report.skip_file(name, "is outside the splits in use", paths[name].stat().st_size)
     if selection.merged:
         report.advise(
             f"The splits {listed(selection.merged)} are merged; `murmura new PATH --split NAME` chooses one"

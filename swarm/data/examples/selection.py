@@ -122,7 +122,9 @@ def _named_splits(names: Sequence[str], split: str) -> dict[str, Split]:
     """Train on the files with this name or in such a directory."""
     chosen: dict[str, Split] = {name: "train" for name in names if has_label(name, split)}
     if not chosen:
-        raise DataError(f"the dataset has no file or directory named after the split {split!r}")
+        raise DataError(
+            f"the dataset has no file or directory named after the split {split!r}, only {listed(names)}"
+        )
     held_out = {name: use for name in names if name not in chosen and (use := hint_of(name))}
     return {name: use for name, use in around(split, held_out).items() if name in held_out} | chosen
 

@@ -128,3 +128,8 @@ def test_bad_input_is_named(tmp_path, tokenizer):
         new_run(tmp_path / "nothing", tokenizer, shards=True)
     with pytest.raises(ConfigError, match="too small"):
         new_run(corpus, tokenizer, context=8192)
+
+
+def test_another_split_is_refused_for_shards(tmp_path, tokenizer):
+    with pytest.raises(ConfigError, match="training split"):
+        new_run(write_corpus(tmp_path / "c", 1), tokenizer, split="test")

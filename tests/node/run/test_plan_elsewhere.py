@@ -109,6 +109,12 @@ def test_the_run_is_checked_against_the_stated_memory(planned, tmp_path, capsys,
     assert f"In collective mode, the run {verdict}: a node needs" in capsys.readouterr().out
 
 
+def test_the_memory_in_use_follows_the_stated_gpu(planned):
+    small, large = (planned(*SPEED, "--gpu-memory", size)["plans"][0] for size in ("1GB", "999GB"))
+    least = small["least_memory"]
+    assert least["host_bytes"] + least["gpu_bytes"] == small["memory_bytes"] < large["memory_bytes"]
+
+
 def test_a_mode_that_does_not_fit_is_not_recommended(tmp_path, capsys):
     command = ["plan", str(write_run(tmp_path, FIXED)), *SPEED, "--upload", "1000Gbit"]
     for flags, mode in (([], "gossip"), (["--gpu-memory", "80GB"], "pipeline")):
