@@ -34,6 +34,7 @@ from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.hosting.speedups import NO_SPEEDUPS
 from murmura.swarm.learner.learner import Learner
 from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.learner.task import Batches, Evaluation, Task
@@ -215,7 +216,7 @@ class _Learner(TimedLearner):
 
 
 class _Thread(VirtualThread):
-    device, spare_bytes = "cpu", None
+    device, spare_bytes, speedups = "cpu", None, NO_SPEEDUPS
 
     def __init__(self) -> None:
         super().__init__()

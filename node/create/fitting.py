@@ -130,6 +130,8 @@ class Fitter:
                 setups = (s for n in counts for s in self._cheaper(replace(free, stages=n)))
                 found.append(self._first(setups))
         flags = [setup.flags for setup in found if setup]
-        model = "--model MODEL " if self.pretrained else ""
-        commands = "".join(f"`murmura new PATH {model}{each}`, or " for each in flags)
-        return f"use {commands}`murmura new PATH {model}--memory SIZE` for a larger machine"
+        commands = "".join(f"`murmura new PATH --model MODEL {each}`, or " for each in flags)
+        advice = (
+            f"use {commands}`murmura new PATH --model MODEL --memory SIZE` for a larger machine"
+        )
+        return advice if self.pretrained else advice.replace("PATH --model MODEL", "PATH")
