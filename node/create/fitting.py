@@ -134,4 +134,6 @@ class Fitter:
         advice = (
             f"use {commands}`murmura new PATH --model MODEL --memory SIZE` for a larger machine"
         )
-        return advice if self.pretrained else advice.replace("PATH --model MODEL", "PATH")
+        if self.pretrained:
+            return advice
+        return advice.replace("murmura new PATH --model MODEL", "murmura new PATH")
