@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import os
 import time
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
 from typing import Any, Final
 
 import torch
@@ -100,6 +102,7 @@ class Acceleration:
         """Parts of one class and shape share their compiled code."""
         with allowing(_COMPILING_S), warnings.catch_warnings(action="ignore"):
             if not self._compiled:
+                _claim_cache()
                 log.info("compiling the model's layers (`murmura run --no-compile` does not)")
                 options: dict[str, Any] = {"compile_threads": 1}  # more would start processes
                 self._compiled = {
@@ -113,3 +116,14 @@ class Acceleration:
             finally:
                 for part in self._compiled:
                     del part.forward
+
+
+def _claim_cache() -> None:
+    """Raise OSError if another user controls torch's directory in /tmp, from which it loads code."""
+    from torch._inductor.runtime.cache_dir_utils import default_cache_dir
+
+    folder = Path(default_cache_dir())
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if folder.lstat().st_uid != os.geteuid():
+        raise PermissionError(f"{folder} belongs to another user")
+    folder.chmod(0o700)

@@ -1,6 +1,7 @@
 """A node's speedups change rounding only, and never stop its training."""
 
 import logging
+import os
 import shutil
 from dataclasses import replace
 
@@ -158,6 +159,18 @@ def test_training_continues_if_the_compiler_fails(byte_run, compiler, caplog, di
     caplog.set_level(logging.INFO, "murmura")
     assert [error(found, reference, step) for step in range(2)] == [0, 0]
     assert caplog.text.count("without torch.compile") == 1
+    assert not found.passes.acceleration.is_compiled
+
+
+@pytest.mark.slow
+def test_nothing_is_compiled_in_a_directory_of_another_user(
+    byte_run, compiler, monkeypatch, caplog
+):
+    found = opened(byte_run, Speedups(compile=True))
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    caplog.set_level(logging.INFO, "murmura")
+    assert found.train_batch().finite
+    assert "belongs to another user" in caplog.text
     assert not found.passes.acceleration.is_compiled
 
 
