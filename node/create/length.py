@@ -6,6 +6,8 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
+from murmura.protocols.run.training import Goal
+
 FLOPS_PER_CORE: Final = 2e10
 """Typical float32 training throughput per core; measured from 1.2e10 to 6e10."""
 HOURS: Final = 2.0
@@ -38,3 +40,21 @@ class Length:
 
 
 AUTOMATIC: Final = Length()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Amount:
+    """What a model's settings depend on, whatever the data kind."""
+
+    context: int
+    sequences: int
+    tokens: int
+    validation_sequences: int
+    teach: Goal = "skill"
+    is_plain_text: bool = True
+
+
+def describe_passes(passes: float) -> str:
+    number = f"{passes:,.0f}" if passes >= 100 else f"{passes:.3g}"
+    noun = "pass" if number == "1" else "passes"
+    return f"Length: {number} {noun} over the data (`murmura new PATH --passes N` changes it)"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -17,7 +17,8 @@ from murmura.node.create.byte_model import (
     work_keys,
 )
 from murmura.node.create.fine_tuning import EIGHT_BITS, model_table, pipeline_table
-from murmura.node.create.length import FLOPS_PER_CORE, Length
+from murmura.node.create.fitting import Setup
+from murmura.node.create.length import FLOPS_PER_CORE, Amount, Length
 from murmura.node.create.options import Overrides
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.spec import pass_size
@@ -32,41 +33,41 @@ def new_pretraining_run(
     name: str,
     data: Mapping[str, Any],
     model: HuggingFaceSpec,
+    amount: Amount,
+    setup: Setup,
     *,
     cores: int,
-    stages: int,
-    sequences: int,
-    tokens: int,
-    validation_sequences: int,
     length: Length,
-    optimizer_bits: int,
-    layers: Sequence[int],
     chosen: Overrides,
 ) -> str:
-    """Return the text of a run file. The arguments are those of `fine_tuning.new_tuned_run`."""
+    """Return the text of a run file. `data` is its `[data]` table."""
+    tokens, sequences, is_narrow = amount.tokens, amount.sequences, setup.optimizer_bits == 8
     per_second, row_tokens = cores * FLOPS_PER_CORE / (6 * model.parameters), tokens / sequences
     usual = scaling_rules.TOKENS_PER_PARAMETER * model.parameters
     total = length.in_tokens(per_pass=tokens, per_second=per_second, usual_passes=0, least=usual)
     rows = max(_BATCH_MIN, round(scaling_rules.batch_tokens(total) / row_tokens))
     batch = chosen.batch or min(sequences, rows)
     steps = math.ceil(total / row_tokens / batch)
-    if stages:
-        mode, table = "pipeline", pipeline_table(stages, batch, layers, "", chosen.members)
+    if setup.stages:
+        mode, table = (
+            "pipeline",
+            pipeline_table(setup.stages, batch, setup.layers, "", chosen.members),
+        )
     else:
         keys = f"{recipe_key(data, 'pretraining')}\n{averaging_keys(model.parameters)}"
         mode, table = "collective", f"[collective]\n{chosen.members_key()}{keys}\n"
-    optimizer = _adamw_keys if stages or optimizer_bits == 8 else _muon_keys
+    optimizer = _adamw_keys if setup.stages or is_narrow else _muon_keys
     return f"""\
 {head_of(name, data, (), mode=mode)}
 {model_table(model, "trained from scratch")}
 [training]
 {work_keys(data, batch, length.key(total, tokens), steps, total / per_second)}
-{evaluation_keys(max(5, steps // 20), batch, validation_sequences)}
+{evaluation_keys(max(5, steps // 20), batch, amount.validation_sequences)}
 
 [optimizer]
 {optimizer(model, batch * row_tokens, chosen.lr)}
 {schedule_keys(min(100, steps // 20))}
-{EIGHT_BITS if optimizer_bits == 8 else ""}
+{EIGHT_BITS if is_narrow else ""}
 {table}"""
 
 

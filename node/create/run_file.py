@@ -16,7 +16,7 @@ from murmura.node.create.corpus import shards_table
 from murmura.node.create.data_summary import summary_of
 from murmura.node.create.fine_tuning import TUNING_PASSES, new_tuned_run, samples_min
 from murmura.node.create.fitting import Fitter, Setup
-from murmura.node.create.length import AUTOMATIC, Length
+from murmura.node.create.length import AUTOMATIC, Amount, Length, describe_passes
 from murmura.node.create.method import with_method
 from murmura.node.create.options import Overrides
 from murmura.node.create.own_data import OwnData
@@ -46,9 +46,6 @@ from murmura.swarm.files.weights import weights_digest
 from murmura.swarm.huggingface.folder import GGUF_SUFFIX, end_tokens, weight_files
 from murmura.swarm.huggingface.stopping import answer_ends
 
-_LENGTH: Final = (
-    "Length: {passes:.3g} passes over the data (`murmura new PATH --passes N` changes it)"
-)
 _GOALS: Final = {
     "facts": "Teaching facts ({how}): rows are repeated until the model knows them. If it should"
     " learn to handle new inputs instead, use `murmura new PATH --teach skill`",
@@ -102,18 +99,6 @@ class Choices:
         return Length(tokens=self.tokens, passes=self.passes, hours=self.hours)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Amount:
-    """What a model's settings depend on, whatever the data kind."""
-
-    context: int
-    sequences: int
-    tokens: int
-    validation_sequences: int
-    teach: Goal = "skill"
-    is_plain_text: bool = True
-
-
 def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) -> str:
     """Return a run file that is known to train, and `say` what it trains on. Raises ConfigError."""
     _check_upload(choices)
@@ -144,7 +129,7 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
     if model is None:
         text = _write(found, table, choices)
     else:
-        amount = _Amount(
+        amount = Amount(
             context=found.context,
             sequences=len(found.corpus.training),
             tokens=found.data.training_tokens,
@@ -167,7 +152,7 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         say("Training starts at once (`murmura new PATH --own-data --members N` waits for others)")
     if choices.teach or (has_weights and found.data.chat is not None):
         say(_GOALS[found.teach].format(how="chosen" if choices.teach else "assumed"))
-    say(_LENGTH.format(passes=passes))
+    say(describe_passes(passes))
     if isinstance(run.model, HuggingFaceSpec) and (
         warning := _warning(found, run.model, has_weights)
     ):
@@ -200,7 +185,7 @@ def create_corpus_run_file(corpus: Located, choices: Choices, say: Callable[[str
             f"cannot read a sample: {error.strerror or error}",
             "point TMPDIR at a directory with room for a shard and its text",
         ) from error
-    amount = _Amount(
+    amount = Amount(
         context=context,
         sequences=data.training_tokens // context,
         tokens=data.training_tokens,
@@ -212,7 +197,7 @@ def create_corpus_run_file(corpus: Located, choices: Choices, say: Callable[[str
         text = with_method(
             text, run, choices.upload, cores=cores_available(), sample_tokens=context, say=say
         )
-    say(_LENGTH.format(passes=run.training.steps * run.training.batch / amount.sequences))
+    say(describe_passes(run.training.steps * run.training.batch / amount.sequences))
     if not has_weights:
         _warn_of_length(run, say)
     return text
@@ -330,7 +315,7 @@ def _open_model(choices: Choices) -> tuple[HuggingFaceSpec | None, bool, Limits]
 
 
 def _write_tuned(
-    amount: _Amount,
+    amount: Amount,
     table: dict[str, Any],
     model: HuggingFaceSpec,
     has_weights: bool,
@@ -354,15 +339,9 @@ def _write_tuned(
         spec = described(setup.rank, setup.stages > 0)
         if amount.is_plain_text and not (has_weights or choices.own or choices.teach == "facts"):
             return new_pretraining_run(
-                *(choices.name, table, spec),
+                *(choices.name, table, spec, amount, setup),
                 cores=cores_available(),
-                stages=setup.stages,
-                sequences=amount.sequences,
-                tokens=amount.tokens,
-                validation_sequences=amount.validation_sequences,
                 length=choices.length,
-                optimizer_bits=setup.optimizer_bits or 32,
-                layers=setup.layers,
                 chosen=choices.overrides,
             )
         return new_tuned_run(

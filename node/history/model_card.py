@@ -17,6 +17,8 @@ from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.folder import has_weights
 from murmura.swarm.huggingface.hub import base_name_of
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
@@ -69,6 +71,8 @@ def _base_model(run: RunSpec) -> dict[str, Any]:
     if not isinstance(run.model, HuggingFaceSpec):
         return {}
     folder, digest = Path(run.model.folder).resolve(), run.model.sha256
+    if run.model.lora is None and _is_only_architecture(folder):
+        return {"from_scratch": True}
     hub_name = base_name_of(run.model) or ""
     name = hub_name or ("" if folder.stem == digest else folder.name)
     return {
@@ -77,6 +81,13 @@ def _base_model(run: RunSpec) -> dict[str, Any]:
         "base_sha256": digest,
         "base_bits": run.model.base_bits if run.model.is_quantized else None,
     }
+
+
+def _is_only_architecture(folder: Path) -> bool:
+    try:
+        return not has_weights(folder)
+    except (DataError, OSError):
+        return False
 
 
 def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
@@ -100,6 +111,8 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         f"Trained with Murmura in {facts['mode']} mode. This is step {facts['step']:,}"
         f" of run `{facts['run_id']}`."
     )
+    if "from_scratch" in facts:
+        yield "It was trained from scratch."
     if "base_sha256" in facts:
         base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
         yield f"\nBase model: {base} (hash {_literal(facts['base_sha256'])})."

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Literal, TypeAlias
 
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX
-from murmura.protocols.run.data import ShardsSpec, TextSpec
+from murmura.protocols.run.data import SharedTextSpec
 from murmura.protocols.run.model import HuggingFaceSpec, LayeredModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
@@ -61,7 +61,7 @@ class PipelineSpec:
         link = getattr(model, "link", None)
         if link is not None and link.stages != self.stages:
             raise SchemaError("model.link.stages", f"must be pipeline.stages ({self.stages})")
-        if not isinstance(run.data, TextSpec | ShardsSpec):
+        if not isinstance(run.data, SharedTextSpec):
             raise SchemaError("data.kind", f"a pipeline trains on text, not on {run.data.kind!r}")
         if not isinstance(run.optimizer, AdamWSpec):
             raise SchemaError(
@@ -119,7 +119,7 @@ class Pipeline:
     evaluate_every: int
     evaluation_microbatches: int
     model: LayeredModelSpec
-    data: TextSpec | ShardsSpec
+    data: SharedTextSpec
     optimizer: AdamWSpec
     layers: tuple[int, ...] = ()
 
@@ -129,7 +129,7 @@ def pipeline_of(run: RunSpec) -> Pipeline:
     table, training = run.settings(PipelineSpec), run.training
     model, data, optimizer = run.model, run.data, run.optimizer
     assert isinstance(model, LayeredModelSpec)
-    assert isinstance(data, TextSpec | ShardsSpec)
+    assert isinstance(data, SharedTextSpec)
     assert isinstance(optimizer, AdamWSpec)
     sequences = training.batch // table.microbatches
     return Pipeline(

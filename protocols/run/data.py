@@ -283,3 +283,10 @@ DataSpec: TypeAlias = (
     | OwnDataSpec
     | ShardsSpec
 )
+
+
+AnyTextSpec: TypeAlias = TextSpec | OwnDataSpec | ShardsSpec
+SharedTextSpec: TypeAlias = TextSpec | ShardsSpec
+"""Text that is the same for all peers."""
+DatasetSpec: TypeAlias = ExamplesSpec | OwnDataSpec | ShardsSpec
+"""Text that is tokenized as `transformers` does it, and kept in examples."""

@@ -13,7 +13,14 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
-from murmura.protocols.run.data import ChatsSpec, DataSpec, ExamplesSpec, OwnDataSpec, ShardsSpec
+from murmura.protocols.run.data import (
+    ChatsSpec,
+    DatasetSpec,
+    DataSpec,
+    ExamplesSpec,
+    OwnDataSpec,
+    ShardsSpec,
+)
 from murmura.protocols.run.model import ByteTransformerSpec, HuggingFaceSpec, ModelSpec
 from murmura.protocols.run.optimizer import AdamWSpec, OptimizerSpec
 from murmura.protocols.run.security import SecuritySpec
@@ -158,7 +165,7 @@ class RunSpec(_Common):
     @property
     def has_examples(self) -> bool:
         """Whether rows of a batch are examples of any length, rather than windows of one token stream."""
-        is_dataset = isinstance(self.data, ExamplesSpec | OwnDataSpec | ShardsSpec)
+        is_dataset = isinstance(self.data, DatasetSpec)
         return is_dataset and isinstance(self.model, HuggingFaceSpec)
 
     @property

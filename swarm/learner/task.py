@@ -30,23 +30,20 @@ from murmura.protocols.run import (
     ImagesSpec,
     OwnDataSpec,
     RunSpec,
-    ShardsSpec,
-    TextSpec,
 )
+from murmura.protocols.run.data import AnyTextSpec
 from murmura.protocols.run.model import ConvnetSpec, LayeredModelSpec, MlpSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.data.chat.render import UnsupportedError
-from murmura.swarm.data.corpus.opening import open_text
 from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
 from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images
+from murmura.swarm.data.opening import open_run_text
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
 from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
-from murmura.swarm.data.shards.opening import open_shards
-from murmura.swarm.data.shards.text import ShardSampler
 from murmura.swarm.hosting.device import device_of, free_bytes
 from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
@@ -148,10 +145,8 @@ def open_task(run: RunSpec, *, path: str = "", kept_in: Path | None = None) -> T
       kept_in: a directory for caches that outlive a restart.
     """
     data = run.data
-    if isinstance(data, ShardsSpec):
-        return TextTask(run, open_shards(run, path))
-    if isinstance(data, TextSpec | OwnDataSpec):
-        return TextTask(run, open_text(run, path=path, kept_in=kept_in))
+    if isinstance(data, AnyTextSpec):
+        return TextTask(run, open_run_text(run, path=path, kept_in=kept_in))
     if isinstance(data, DigitsSpec):
         images = read_digits()
     elif isinstance(data, ImagesSpec):
@@ -329,7 +324,7 @@ class TextTask:
 
     def batch_at(self, positions: Sequence[int]) -> Batch:
         """Return samples of the run's shuffled order. Not for the older data kinds."""
-        assert isinstance(self._dataset, ExampleSampler | WindowSampler | ShardSampler)
+        assert isinstance(self._dataset, ExampleSampler | WindowSampler)
         return self._batch_of(self._dataset.batch_at(positions))
 
     def loss(self, module: nn.Module, batch: Batch) -> Tensor:

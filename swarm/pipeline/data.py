@@ -6,12 +6,11 @@ from pathlib import Path
 from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec, ShardsSpec, TextSpec
-from murmura.swarm.data.corpus.opening import open_text
+from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
+from murmura.swarm.data.opening import open_run_text
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
-from murmura.swarm.data.shards.opening import open_shards
 from murmura.swarm.huggingface.config import open_config
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
@@ -45,9 +44,7 @@ def load_dataset(
     Args:
       kept_in: A directory that caches the prepared data for the next start.
     """
-    if isinstance(run.data, ShardsSpec):
-        return microbatches_over(open_shards(run, path), run, path)
-    text = open_text(run, path=path, kept_in=kept_in, memory_max_bytes=memory_max_bytes)
+    text = open_run_text(run, path=path, kept_in=kept_in, memory_max_bytes=memory_max_bytes)
     return microbatches_over(text, run, path)
 
 

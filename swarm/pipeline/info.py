@@ -32,12 +32,10 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.data.corpus.opening import open_text  # loads numpy
-    from murmura.swarm.data.shards.opening import open_shards
+    from murmura.swarm.data.opening import open_run_text  # loads numpy
     from murmura.swarm.pipeline.data import microbatches_over
 
-    has_shards = run.data.kind == "shards"
-    text = open_shards(run, path) if has_shards else open_text(run, path=path)
+    text = open_run_text(run, path=path)
     microbatches_over(text, run, path)
     sha256 = pipeline_of(run).data.sha256
     unit = "bytes"
@@ -45,7 +43,7 @@ def check_data(run: RunSpec, path: str) -> str:
         from murmura.swarm.huggingface.cutting import check_cut
 
         check_cut(Path(run.model.folder))
-        unit = "validation tokens" if has_shards else "tokens"
+        unit = "validation tokens" if run.data.kind == "shards" else "tokens"
     return f"{len(text.tokens)} {unit}, hash {sha256[:8]} matches the run"
 
 

@@ -18,7 +18,7 @@ from murmura.protocols.divergence import HALTED
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.run import OwnDataSpec, ShardsSpec, TextSpec
+from murmura.protocols.run.data import AnyTextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.validation import Validation
@@ -300,7 +300,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
 
     async def _prepare_without_data(self, resources: Resources) -> None:
         """Open the model once the run is over. Never returns if the node has another problem."""
-        if self._has_data or not isinstance(self._run.data, TextSpec | OwnDataSpec | ShardsSpec):
+        if self._has_data or not isinstance(self._run.data, AnyTextSpec):
             await trio.sleep_forever()
         await self._context.ended()
         self._context.lifecycle.needs_state(self.name, "fetching the final model")

@@ -33,7 +33,7 @@ from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.run import ShardsSpec, TextSpec
+from murmura.protocols.run.data import SharedTextSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.averaging.all_reduce import Averaged, Averager
@@ -84,7 +84,7 @@ class Screening(Defence):
     def __init__(self, context: RunContext, resources: Resources, replica: Replica) -> None:
         self._me, self._resources, self._replica = context.me, resources, replica
         self._batch = context.run.training.batch
-        self._same_data = isinstance(context.run.data, TextSpec | ShardsSpec)
+        self._same_data = isinstance(context.run.data, SharedTextSpec)
         self._rng = rng = random.Random(context.rng.getrandbits(64))
         self._scorer: Scorer | None = None
         if evaluator := replica.learner.evaluator:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,6 +23,19 @@ FILLER: Final = (~0, ~0)
 """Completes the last validation batch. It has no targets."""
 
 
+class Examples(Protocol):
+    """Rows of tokens, with `~t` for those that are not learned."""
+
+    @property
+    def mean_length(self) -> float: ...
+
+    def training_rows(self, positions: Sequence[int], seed: int) -> Sequence[Row]:
+        """Return the rows at these positions of the seed's order."""
+        ...
+
+    def validation_rows(self, count: int) -> Sequence[Row]: ...
+
+
 class ExampleSampler:
     """One example per row, padded to the longest of its microbatch.
 
@@ -31,16 +44,14 @@ class ExampleSampler:
     in the whole step, so that every microbatch can compute its share of the step's mean loss.
     """
 
-    def __init__(self, corpus: Corpus, batching: Batching) -> None:
-        self.mean_length = float(corpus.training["length"].mean())
+    def __init__(self, corpus: Examples, batching: Batching) -> None:
+        self.mean_length = corpus.mean_length
         self._corpus = corpus
         self._batching = batching
-        self._latest: tuple[int, Sequence[Sequence[int]], float] = (-1, (), 0.0)
-        self._validation = corpus.validation[: batching.evaluation_samples]
+        self._latest: tuple[int, Sequence[Row], float] = (-1, (), 0.0)
+        self._validation = corpus.validation_rows(batching.evaluation_samples)
         rows = -(-batching.evaluation_samples // batching.sequences) * batching.sequences
-        self._validation_mean = (
-            sum(count_targets(corpus.read(row)) for row in self._validation) / rows
-        )
+        self._validation_mean = sum(map(count_targets, self._validation)) / rows
 
     def training_batch(self, step: int, index: int) -> TokenBatch:
         cached_step, rows, mean = self._latest
@@ -53,15 +64,14 @@ class ExampleSampler:
         """Return the samples at these positions of the training order, as one whole step."""
         return collate(*self._rows(positions))
 
-    def _rows(self, positions: Sequence[int]) -> tuple[Sequence[Sequence[int]], float]:
-        training, seed = self._corpus.training, str(self._batching.seed)
-        rows = [self._corpus.read(training[sample_at(at, len(training), seed)]) for at in positions]
+    def _rows(self, positions: Sequence[int]) -> tuple[Sequence[Row], float]:
+        rows = self._corpus.training_rows(positions, self._batching.seed)
         return rows, sum(map(count_targets, rows)) / len(rows)
 
     def held_out_batch(self, index: int) -> TokenBatch:
         chosen = self._validation[self._batching.microbatch(index)]
         filler = [FILLER] * (self._batching.sequences - len(chosen))
-        return collate([*map(self._corpus.read, chosen), *filler], self._validation_mean)
+        return collate([*chosen, *filler], self._validation_mean)
 
 
 def count_targets(row: Row) -> int:

@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from murmura.protocols.run.data import SplitSpec
-from murmura.swarm.data.corpus.order import permutation
+from murmura.swarm.data.corpus.order import permutation, sample_at
 from murmura.swarm.data.corpus.samplers import ExampleSampler, WindowSampler
 from murmura.swarm.data.corpus.store import Entry, Store, key_of
 from murmura.swarm.data.errors import DataError
@@ -52,6 +52,10 @@ class Corpus:
     def is_bytes(self) -> bool:
         return self.tokens.itemsize == 1
 
+    @property
+    def mean_length(self) -> float:
+        return float(self.training["length"].mean())
+
     def pass_samples(self, context: int) -> int:
         """Count the samples in one pass over the training data."""
         return (
@@ -60,6 +64,13 @@ class Corpus:
 
     def sampler(self, batching: Batching) -> Sampler:
         return (WindowSampler if self.is_bytes else ExampleSampler)(self, batching)
+
+    def training_rows(self, positions: Sequence[int], seed: int) -> list[list[int]]:
+        count = len(self.training)
+        return [self.read(self.training[sample_at(at, count, str(seed))]) for at in positions]
+
+    def validation_rows(self, count: int) -> list[NDArray[np.int32]]:
+        return [np.array(self.read(sequence), np.int32) for sequence in self.validation[:count]]
 
     def validation_start(self) -> tuple[Sequence[int], bool]:
         first = (self.validation if len(self.validation) else self.training)[0]

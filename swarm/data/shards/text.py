@@ -9,9 +9,9 @@ from typing import Final
 
 import numpy as np
 
-from murmura.swarm.data.corpus.samplers import FILLER, collate, count_targets
+from murmura.swarm.data.corpus.samplers import ExampleSampler
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import Batching, Sampler, TokenBatch
+from murmura.swarm.data.sequences import Batching, Sampler
 from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.order import Block, Order
 from murmura.swarm.data.shards.packing import TOKEN_BYTES_MAX, Tokens, pack
@@ -58,9 +58,23 @@ class ShardedText:
     def validation_start(self) -> tuple[Sequence[int], bool]:
         return self.validation[0].tolist(), False
 
+    @property
+    def mean_length(self) -> float:
+        return self.context
+
     def sampler(self, batching: Batching) -> Sampler:
+        return ExampleSampler(self, batching)
+
+    def training_rows(self, positions: Sequence[int], seed: int) -> Sequence[Tokens]:
         """Another seed than the run's would need other shards, so it draws from the rows at hand."""
-        return ShardSampler(self, batching, is_ordered=batching.seed == self._seed)
+        if seed == self._seed:
+            return self.rows(positions)
+        return random.Random(f"{seed}:{positions[0]}").choices(
+            self.rows_at_hand(), k=len(positions)
+        )
+
+    def validation_rows(self, count: int) -> Sequence[Tokens]:
+        return self.validation[:count]
 
     def rows(self, positions: Sequence[int]) -> list[Tokens]:
         """Raises DataError."""
@@ -95,38 +109,3 @@ class ShardedText:
         self.tokens_read += len(tokens)
         self.tokens_left_out += max(0, len(tokens) - room)
         return pack(tokens, rows=block.rows, context=self.context, seed=f"{self._seed}:{block}")
-
-
-class ShardSampler:
-    """Batches in the form of `swarm.data.corpus.samplers.ExampleSampler`."""
-
-    def __init__(self, text: ShardedText, batching: Batching, *, is_ordered: bool) -> None:
-        self._text, self._batching, self._is_ordered = text, batching, is_ordered
-        self._latest: tuple[int, Sequence[Tokens], float] = (-1, (), 0.0)
-        self._validation = text.validation[: batching.evaluation_samples]
-        rows = -(-batching.evaluation_samples // batching.sequences) * batching.sequences
-        self._validation_mean = sum(map(count_targets, self._validation)) / rows
-
-    def training_batch(self, step: int, index: int) -> TokenBatch:
-        cached_step, rows, mean = self._latest
-        if cached_step != step:
-            rows, mean = self._rows(self._batching.step_positions(step))
-            self._latest = step, rows, mean
-        return collate(rows[self._batching.microbatch(index)], mean)
-
-    def batch_at(self, positions: Sequence[int]) -> TokenBatch:
-        """Return the samples at these positions of the training order, as one whole step."""
-        return collate(*self._rows(positions))
-
-    def held_out_batch(self, index: int) -> TokenBatch:
-        chosen = self._validation[self._batching.microbatch(index)]
-        filler = [FILLER] * (self._batching.sequences - len(chosen))
-        return collate([*chosen, *filler], self._validation_mean)
-
-    def _rows(self, positions: Sequence[int]) -> tuple[Sequence[Tokens], float]:
-        if self._is_ordered:
-            rows = self._text.rows(positions)
-        else:
-            rng = random.Random(f"{self._batching.seed}:{positions[0]}")
-            rows = rng.choices(self._text.rows_at_hand(), k=len(positions))
-        return rows, sum(map(count_targets, rows)) / len(rows)

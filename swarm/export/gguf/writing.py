@@ -10,7 +10,8 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, OwnDataSpec, RunSpec, ShardsSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.data import DatasetSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.gguf.architecture import Architecture
 from murmura.swarm.export.gguf.modelfile import SUFFIX, modelfile_of
@@ -107,7 +108,7 @@ def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
         writer.add_base_model_name(0, base)
     architecture.add_to(writer)
     # As in training: the older kinds of data use tokenizer.json without the library's changes.
-    is_current = isinstance(run.data, ExamplesSpec | OwnDataSpec | ShardsSpec)
+    is_current = isinstance(run.data, DatasetSpec)
     backend = tokenizer.backend_tokenizer if is_current else open_tokenizer(source)
     add_vocabulary(writer, backend, config.vocab_size)
     stops = (*answer_ends(tokenizer, chat), *end_tokens(source))

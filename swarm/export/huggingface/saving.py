@@ -16,10 +16,10 @@ from murmura.protocols.run import (
     ExamplesSpec,
     HuggingFaceSpec,
     OwnDataSpec,
-    ShardsSpec,
     TurnsSpec,
 )
 from murmura.protocols.run.chat import ChatFormat
+from murmura.protocols.run.data import DatasetSpec
 from murmura.protocols.schema import encode_for_peers
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.export.huggingface.composite import as_published
@@ -137,7 +137,7 @@ def save_folder(
 
 def default_dtype(model: HuggingFaceSpec, data: DataSpec | None) -> str:
     """Return the type in which a whole model is exported. Raises DataError."""
-    if not isinstance(data, ExamplesSpec | OwnDataSpec | ShardsSpec):
+    if not isinstance(data, DatasetSpec):
         return "float32"
     return stored_dtype(weight_files(Path(model.folder), model.files, partial=True))
 
@@ -149,7 +149,7 @@ def trained_format(
     template = ""
     if isinstance(chat, TurnsSpec) and not has_template(source):
         template = template_of(chat)
-    if chat is None and not isinstance(data, ExamplesSpec | OwnDataSpec | ShardsSpec):
+    if chat is None and not isinstance(data, DatasetSpec):
         return {}, template
     tokenizer = load_tokenizer(source)
     if isinstance(chat, ChatFormat) and chat.template != "model":
