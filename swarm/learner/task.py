@@ -40,7 +40,6 @@ from murmura.swarm.data.corpus.split import Corpus
 from murmura.swarm.data.digits import read_digits
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.images import read_images
-from murmura.swarm.data.opening import open_run_text
 from murmura.swarm.data.partition import partition
 from murmura.swarm.data.samples import Samples, Split, standardised
 from murmura.swarm.data.sequences import Batching, RunText, Sampler, TokenBatch
@@ -49,6 +48,7 @@ from murmura.swarm.learner.batch import Batch as Batch
 from murmura.swarm.learner.batch import ExampleBatch, sequence_losses, tensors_of
 from murmura.swarm.learner.preview import preview, taught_part
 from murmura.swarm.learner.sample import SECONDS_MAX, Sample
+from murmura.swarm.learner.text import open_run_text
 from murmura.swarm.models.classifier import SampleShape
 from murmura.swarm.models.classifier_sizes import classifier_sizes
 from murmura.swarm.models.footprint import microbatch_tokens

@@ -9,9 +9,9 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import ChatsSpec, HuggingFaceSpec, RunSpec, TextSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.legacy.sampler import Dataset
-from murmura.swarm.data.opening import open_run_text
 from murmura.swarm.data.sequences import Batching, RunText, Sampler
 from murmura.swarm.huggingface.config import open_config
+from murmura.swarm.learner.text import open_run_text
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 
