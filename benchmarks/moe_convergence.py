@@ -16,7 +16,6 @@ from __future__ import annotations
 import argparse
 import functools
 import json
-import os
 import sys
 import time
 from collections.abc import Iterable
@@ -31,6 +30,7 @@ from benchmarks.moe.plots import draw
 from benchmarks.moe.report import best_rates, figures, name_of
 from benchmarks.moe.trainers import Outcome, Sizes
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 
 def main() -> int:
@@ -45,7 +45,7 @@ def main() -> int:
     parser.add_argument("--plots", type=Path, metavar="DIR", help="write an SVG plot here")
     options = parser.parse_args()
     started = time.monotonic()
-    with ProcessPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ProcessPoolExecutor(usable_cores()) as pool:
         swept = _run_all(pool, cases.sweep(options.data))
         rates = best_rates(swept)
         runs = _run_all(

@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 import functools
 import logging
-import os
 import statistics
 import time
 from collections.abc import Mapping, Sequence
@@ -61,6 +60,7 @@ from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.part import Part
 from murmura.swarm.state.snapshot import Snapshot, expected_specs
 from murmura.swarm.state.transfer import Snapshots as StateService
+from murmura.swarm.system.readings import total_memory_bytes
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
@@ -588,7 +588,7 @@ class MoeMode:
 
 def _capacity(model: ByteTransformerSpec, spec: MoeSpec) -> int:
     """Return how many experts a quarter of this machine's memory has room for."""
-    memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    memory_bytes = total_memory_bytes()
     return max(1, int(_MEMORY_SHARE * memory_bytes / (_expert_bytes(model, spec) * _COPIES)))
 
 

@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from benchmarks.workers import processor
+from murmura.swarm.system.calls import usable_cores
 
 RATES: Final = (2e-3, 4e-3, 8e-3)
 STEPS: Final = 240
@@ -57,7 +58,7 @@ def main() -> int:
 
 def best(peers: int, steps: int) -> tuple[float, float]:
     """Return the lowest loss of one process, and its rate."""
-    with ThreadPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ThreadPoolExecutor(usable_cores()) as pool:
         runs = pool.map(lambda rate: float(finished(start("alone", peers, rate, steps))), RATES)
         losses = list(runs)
     say(f"one process with the batches of {peers}", zip(RATES, losses, strict=True))

@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import functools
 import json
-import os
 import sys
 import time
 from collections.abc import Sequence
@@ -25,6 +24,7 @@ from benchmarks.byzantine.overhead import overhead
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import PROTOCOL_ATTACKS
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 LATE: Final = ("sign_flip", "little_is_enough")
 """That begin in the middle of the run, too."""
@@ -74,7 +74,7 @@ def jobs(attacks: Sequence[str], *, seeds: int, rounds: int) -> list[Job]:
 def _run_all(jobs: Sequence[Job]) -> dict[Job, Outcome]:
     """Run jobs on every core we may use, and say each on stderr."""
     runs: dict[Job, Outcome] = {}
-    with ProcessPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ProcessPoolExecutor(usable_cores()) as pool:
         waiting = {pool.submit(run, job): job for job in jobs}
         for done in as_completed(waiting):
             job, outcome = waiting[done], done.result()

@@ -6,7 +6,6 @@ import argparse
 import json
 import math
 import multiprocessing
-import os
 import sys
 import tempfile
 import time
@@ -23,6 +22,7 @@ from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed, single
 from murmura.node.create.own_data import OwnData
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 BOUNDS: Final = {
     "loss_ratio_to_honest_only": 1.03,
@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def main(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     if not options.data.exists():
         parser.error("pass a text of at least 1 MB with --data")
-    started_s, cores = time.monotonic(), len(os.sched_getaffinity(0))
+    started_s, cores = time.monotonic(), usable_cores()
     attacks = options.only or (ATTACKS if options.all else WORST)
     with ProcessPoolExecutor(cores, multiprocessing.get_context("spawn")) as pool:
         figures = Figures(pool, options.data, options.tokens)

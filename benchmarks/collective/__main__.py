@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import functools
 import json
-import os
 import sys
 import time
 from collections.abc import Sequence
@@ -22,6 +21,7 @@ from benchmarks.collective.cases import OTHER_RATES, STEPS, Job, Outcome, run
 from benchmarks.collective.plots import draw
 from benchmarks.collective.report import figures
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 
 def main() -> int:
@@ -64,7 +64,7 @@ def jobs(pattern: str, *, seeds: int, steps: int) -> list[Job]:
 def _run_all(jobs: Sequence[Job]) -> dict[Job, Outcome]:
     """Run jobs on every core we may use, and say each on stderr."""
     runs: dict[Job, Outcome] = {}
-    with ProcessPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ProcessPoolExecutor(usable_cores()) as pool:
         waiting = {pool.submit(run, job): job for job in jobs}
         for done in as_completed(waiting):
             job, outcome = waiting[done], done.result()

@@ -7,7 +7,6 @@ one core each. docs/results.md describes the method. Needs the extras `huggingfa
 from __future__ import annotations
 
 import json
-import os
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
@@ -18,6 +17,7 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.affinity import allowed_cores, pin
 from benchmarks.bounds import outside
 from benchmarks.finetune.data import Example, copy_rows
 from benchmarks.workers import processor
@@ -62,7 +62,7 @@ def main(*, as_json: bool, data: Path, model: str) -> None:
 
 def compare(folder: Path, model: str, train: list[Example], test: list[Example]) -> dict[str, Any]:
     """Train and score both. The daemon reads the examples from `data` in the folder."""
-    cores = sorted(os.sched_getaffinity(0))
+    cores = allowed_cores()
     if len(cores) < 2:
         raise click.ClickException("this benchmark needs two cores")
     load_torch(1)
@@ -125,12 +125,12 @@ def _metrics(loss: float, seconds: float, examples: int) -> dict[str, float]:
 
 @contextmanager
 def _pinned(core: int) -> Iterator[None]:
-    before = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, {core})
+    before = allowed_cores()
+    pin({core})
     try:
         yield
     finally:
-        os.sched_setaffinity(0, before)
+        pin(before)
 
 
 if __name__ == "__main__":

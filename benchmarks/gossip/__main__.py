@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import sys
 import time
 from collections.abc import Sequence
@@ -29,6 +28,7 @@ from benchmarks.gossip.plots import draw
 from benchmarks.gossip.report import all_cases, with_liars
 from benchmarks.gossip.swarm import Curve
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 
 def main() -> int:
@@ -46,7 +46,7 @@ def main() -> int:
     options = parser.parse_args()
     started = time.monotonic()
     if options.daemons:
-        return _print(daemons.figures(len(os.sched_getaffinity(0))), started)
+        return _print(daemons.figures(usable_cores()), started)
     jobs = _liars_jobs(options) if options.liars else _jobs(options)
     runs = _run_all(jobs)
     if options.liars:
@@ -97,7 +97,7 @@ def _liars_jobs(options: argparse.Namespace) -> list[Job]:
 def _run_all(jobs: Sequence[Job]) -> dict[Job, Curve]:
     """Run jobs on every core we may use, and say each on stderr."""
     runs: dict[Job, Curve] = {}
-    with ProcessPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ProcessPoolExecutor(usable_cores()) as pool:
         waiting = {pool.submit(run, job): job for job in jobs}
         for done in as_completed(waiting):
             job, curve = waiting[done], done.result()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import sys
 import tempfile
 from dataclasses import replace
@@ -18,6 +17,7 @@ from benchmarks.memory.random_model import LLAMA_8B, MINIMAL, write_random_model
 from benchmarks.memory.watching import GB
 from murmura.node.cli.commands.new import model_on_disk
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 BOUNDS: Final = {
     "lora_peak_gb": 5.5,
@@ -44,7 +44,7 @@ def main() -> int:
         help="also pipelines and an 8B model, which needs 17 GB of disk",
     )
     add("--part", action="append", choices=_PARTS, help="run only this part; may be repeated")
-    add("--threads", type=int, default=len(os.sched_getaffinity(0)))
+    add("--threads", type=int, default=usable_cores())
     options = parser.parse_args()
     rows = {}
     for part in options.part or (_PARTS if options.all else _DEFAULT_PARTS):

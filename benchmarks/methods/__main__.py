@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import json
 import multiprocessing
-import os
 import sys
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
@@ -20,6 +19,7 @@ from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
 from benchmarks.methods.journal import Journal
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, new_file, parsed
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 _DEFAULT_PARTS: Final = ("comparison", "one_byte")
 _PARTS: Final = (*_DEFAULT_PARTS, "fine_tuning", "crowd")
@@ -89,7 +89,7 @@ def _fine_tune(options: argparse.Namespace) -> tuple[dict[str, Any], dict[str, b
 
 
 def _pool() -> ProcessPoolExecutor:
-    return ProcessPoolExecutor(len(os.sched_getaffinity(0)), multiprocessing.get_context("spawn"))
+    return ProcessPoolExecutor(usable_cores(), multiprocessing.get_context("spawn"))
 
 
 if __name__ == "__main__":

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from safetensors.torch import load_file
 
+from benchmarks.affinity import allowed_cores
 from benchmarks.multi_device.results import Parameters, Together, difference, sent_bytes
 from murmura.node.control.local import MURMURA, LocalNode
 from murmura.swarm.data.legacy.text import read_text
@@ -117,7 +118,7 @@ class Timed:
 
 def timed(folder: Path, run_file: Path, devices: int) -> Timed:
     """Train a run to its end with a core per device."""
-    cores = ",".join(map(str, sorted(os.sched_getaffinity(0))[:devices]))
+    cores = ",".join(map(str, allowed_cores()[:devices]))
     with start(folder, devices, "--run", str(run_file), cores=cores) as node:
         node.wait_ready()
         status = wait_for(node, "finished", every_s=2.0)

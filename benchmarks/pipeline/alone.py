@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from pathlib import Path
@@ -11,11 +10,12 @@ import torch
 
 from benchmarks.workers import answer_line
 from murmura.node.run.file import read_run_file
+from murmura.swarm.system.calls import usable_cores
 
 
 def main(run_file: str, seconds: float) -> None:
     """Train for so long, and print the microbatches a second."""
-    torch.set_num_threads(len(os.sched_getaffinity(0)))
+    torch.set_num_threads(usable_cores())
     from murmura.swarm.pipeline.data import load_dataset
     from murmura.swarm.pipeline.hosted_stage import HostedStage
 

@@ -6,7 +6,6 @@ train with. It is counted apart: the rate is that of the time which is left.
 
 from __future__ import annotations
 
-import os
 import random
 import statistics
 import time
@@ -19,6 +18,7 @@ from murmura.node.control.local import LocalNode
 from murmura.node.demo.scenarios.pipeline.accounts import Accounts, audit
 from murmura.node.host.limits import usage_of
 from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.system.calls import usable_cores
 
 STAGES: Final = 3
 REPLICAS: Final = 2
@@ -54,7 +54,7 @@ def measured(folder: Path, run: Path, *, seed: int = 1) -> dict[str, Any]:
         ended_step, ended_s = _step_ended(nodes[0])
         after = _steps_per_second(nodes[0], CALM_S)
     took_s = ended_s - began_s
-    left = 1 - sum(starting_s) / (took_s * len(os.sched_getaffinity(0)))
+    left = 1 - sum(starting_s) / (took_s * usable_cores())
     kept = (ended_step - began_step) / took_s / statistics.mean([before, after])
     accounts = _accounts(folder)
     return {

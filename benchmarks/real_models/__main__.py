@@ -10,7 +10,6 @@ runs. Exits with 1 if a bound is exceeded.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import sys
 import tempfile
@@ -23,6 +22,7 @@ import click
 from benchmarks.workers import processor
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.system.calls import usable_cores
 
 TEXT: Final = Path(__file__).resolve().parents[2] / "swarm"
 CASES: Final = ("pipeline", "collective", "adapters")
@@ -57,7 +57,7 @@ def main(
     *, as_json: bool, model: str, layers: int, steps: int, only: tuple[str, ...], any_speed: bool
 ) -> None:
     """Measure, print, and exit 1 when a bound is broken."""
-    load_torch(len(os.sched_getaffinity(0)))
+    load_torch(usable_cores())
     from benchmarks.real_models.models import model_folder, with_layers
 
     # A short path: a unix socket's has at most 107 bytes.

@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import json
-import os
 import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
@@ -18,6 +17,7 @@ from typing import Any, Final
 
 from benchmarks.rebalancing.swarm import Outcome, Swarm
 from benchmarks.rebalancing.traces import drawn, read
+from murmura.swarm.system.calls import usable_cores
 
 _STAGES: Final = 32
 _HOURS: Final = 32.0
@@ -50,7 +50,7 @@ def main() -> int:
         for period in _PERIODS_S
         for seed, alive in enumerate(counts)
     ]
-    with ProcessPoolExecutor(len(os.sched_getaffinity(0))) as pool:
+    with ProcessPoolExecutor(usable_cores()) as pool:
         outcomes = list(pool.map(_run, jobs))
     figures: dict[str, Any] = {"stages": _STAGES, "hours": _HOURS, "seeds": options.seeds}
     for name, counts in traces.items():

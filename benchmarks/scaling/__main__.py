@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import sys
 import tempfile
 from contextlib import closing
@@ -15,6 +14,7 @@ from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.figures import Figures
 from benchmarks.scaling.runs import PYTHON_SOURCE, SHAKESPEARE
 from benchmarks.scaling.trials import Trials
+from murmura.swarm.system.calls import usable_cores
 
 BOUNDS: Final = {
     "speedup_2_daemons": 1.5,
@@ -45,7 +45,7 @@ def main() -> int:
     if options.data is None and not SHAKESPEARE.exists():
         parser.error("pass a text of at least 1 MB with --data")
     parts = options.part or (_PARTS if options.all else _DEFAULT_PARTS)
-    cores = len(os.sched_getaffinity(0))
+    cores = usable_cores()
     if cores < 2 and "daemons" in parts:
         parser.error("two daemons need two cores")
     reports: list[dict[str, Any]] = []

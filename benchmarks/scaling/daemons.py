@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import tempfile
 import time
 from collections.abc import Sequence
@@ -11,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.affinity import allowed_cores
 from murmura.node.control.local import MURMURA, LocalNode
 
 _POLL_S: Final = 0.5
@@ -26,7 +26,7 @@ class Timed:
 
 def time_daemons(run_files: Sequence[str], *, together: bool) -> list[Timed]:
     """Start a daemon for each run file at once. `together`: the others join the first one's run."""
-    cores = sorted(os.sched_getaffinity(0))
+    cores = allowed_cores()
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         nodes: list[LocalNode] = []
         for index, text in enumerate(run_files):

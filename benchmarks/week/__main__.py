@@ -23,6 +23,7 @@ import trio
 from benchmarks.week.observer import FAILURES, Findings
 from benchmarks.week.week import play
 from murmura.node.host.limits import processor
+from murmura.swarm.system.calls import usable_cores
 
 
 def main() -> int:
@@ -31,7 +32,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=200)
     parser.add_argument("--first", type=int, default=1000, help="the first seed")
     parser.add_argument("--replay", type=int, metavar="SEED", help="show one week and its logs")
-    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--jobs", type=int, default=usable_cores())
     options = parser.parse_args()
     if options.replay is not None:
         return _replay(options.replay)

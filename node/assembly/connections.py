@@ -13,9 +13,9 @@ from typing import Any, Final
 import trio
 
 from murmura.node.assembly.node import Node
-from murmura.node.host.clock import slept_s
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
+from murmura.swarm.system.calls import slept_s
 
 log = logging.getLogger(__name__)
 

@@ -48,13 +48,7 @@ from murmura.node.host.clock import WallClock
 from murmura.node.host.config import Effective, NodeConfig
 from murmura.node.host.files import exclusive, kept_from_cleaners, write_atomically
 from murmura.node.host.identity import Identity
-from murmura.node.host.limits import (
-    MemoryLimit,
-    be_nice,
-    cap_library_threads,
-    process_age_s,
-    raise_descriptor_limit,
-)
+from murmura.node.host.limits import MemoryLimit, cap_library_threads, raise_descriptor_limit
 from murmura.node.host.paths import Paths
 from murmura.node.host.systemd import Supervisor
 from murmura.node.lifecycle.notices import Notices, cloud_of
@@ -79,6 +73,8 @@ from murmura.protocols.replies import Hello
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.pauses import CallPauses
+from murmura.swarm.system.calls import be_nice
+from murmura.swarm.system.readings import process_age_s
 
 log = logging.getLogger(__name__)
 

@@ -16,12 +16,12 @@ import trio
 from murmura.node.assembly.amendments import amendments_of
 from murmura.node.assembly.liveness import alive_problem
 from murmura.node.assembly.node import Node
-from murmura.node.host.limits import descriptors_open
 from murmura.node.host.logs import utc_text
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.shown import counted
 from murmura.swarm.mode import Progress
+from murmura.swarm.system.readings import descriptors_open
 
 SCHEMA_VERSION: Final = 1
 """Incremented when a key changes meaning or is removed, but not when one is added."""

@@ -22,6 +22,7 @@ from murmura.node.errors import ConfigError, NodeError, PermissionRefusedError, 
 from murmura.node.host.config import settings_pinned
 from murmura.node.host.node_user import NodeUser, followed, owner_of
 from murmura.node.host.paths import default_state_dir
+from murmura.swarm.system.calls import flush
 
 _INPUTS: Final = ("key", "restore", "data", "run_file")
 """Parameters that name something to read. The user gets a copy if it cannot read the original."""
@@ -188,7 +189,7 @@ def _deliver(stack: ExitStack, files: dict[Path, int], parent: int, name: str) -
                 copy.flush()
                 if owner:
                     os.fchown(copy.fileno(), owner, -1)
-                os.fsync(copy.fileno())
+                flush(copy.fileno())
             os.replace(draft, path.name, src_dir_fd=folder, dst_dir_fd=folder)
         finally:
             with suppress(FileNotFoundError):

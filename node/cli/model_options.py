@@ -43,7 +43,9 @@ def compute_options(function: F) -> F:
         click.option(
             "--threads", type=click.IntRange(1, 1024), metavar="N", help="Compute threads."
         ),
-        click.option("--device", metavar="NAME", help="Compute device: auto, cpu, cuda or cuda:N."),
+        click.option(
+            "--device", metavar="NAME", help="Compute device: auto, cpu, mps, cuda or cuda:N."
+        ),
         click.option(
             "--trust-chat-template",
             is_flag=True,

@@ -24,9 +24,10 @@ from murmura.node.control.messages import (
     response_untrusted,
 )
 from murmura.node.errors import ControlError, NodeError, NotRunningError, PermissionRefusedError
-from murmura.node.host.node_user import as_root, followed, is_root, owner_of, peer_uid, refusal
+from murmura.node.host.node_user import as_root, followed, owner_of, refusal
 from murmura.node.host.paths import Paths, sockets_of
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.swarm.system.calls import is_root, peer_uid
 
 TIMEOUT_S: Final = 30.0
 """The daemon answers in milliseconds, except while it loads torch: Python holds the GIL until a

@@ -19,8 +19,8 @@ from typing import Any, Final, Protocol, Self
 
 from murmura.node.control.client import ControlClient
 from murmura.node.errors import NodeError
-from murmura.node.host.limits import family
 from murmura.node.host.paths import Paths
+from murmura.swarm.system.readings import family, is_alive
 
 MURMURA: Final = (sys.executable, "-P", "-m", "murmura")
 """The `murmura` command for this interpreter. -P keeps the current directory off the import path."""
@@ -147,7 +147,7 @@ class LocalNode:
     def left_behind(self, timeout_s: float = 10.0) -> set[int]:
         """Return the processes of a stopped node that are still alive after a wait; normally none."""
         deadline_s = time.monotonic() + timeout_s
-        while living := {pid for pid in self._pids if _is_alive(pid)}:
+        while living := {pid for pid in self._pids if is_alive(pid)}:
             if time.monotonic() > deadline_s:
                 return living
             time.sleep(_POLL_S)
@@ -190,12 +190,3 @@ def _notification_socket(path: Path) -> socket.socket:
     notify = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notify.bind(str(path))
     return notify
-
-
-def _is_alive(pid: int) -> bool:
-    """A zombie does not count as alive."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return False
-    return state != "Z"

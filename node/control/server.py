@@ -1,7 +1,7 @@
 """Serves the control socket from the daemon's event loop.
 
 Only the node's user and root may connect: the socket is 0600 in a 0700 directory, and the peer UID
-is also checked (SO_PEERCRED) in case permissions change. Handlers respond from memory, or wait
+is also checked in case permissions change. Handlers respond from memory, or wait
 under the request's deadline. Transfers are bounded in both size and time.
 """
 
@@ -31,9 +31,9 @@ from murmura.node.control.messages import (
     request_untrusted,
 )
 from murmura.node.errors import BusyError, ControlError, NodeError, PermissionRefusedError
-from murmura.node.host.node_user import peer_uid
 from murmura.node.host.paths import make_private_dir
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.swarm.system.calls import peer_uid
 
 log = logging.getLogger(__name__)
 

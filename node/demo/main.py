@@ -21,8 +21,9 @@ from murmura.node.demo.result import Options, Result, Slow
 from murmura.node.demo.screen import Screen, open_screen
 from murmura.node.errors import NodeError
 from murmura.node.host.config import NodeConfig
-from murmura.node.host.limits import process_age_s
+from murmura.node.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
 from murmura.node.run.forecast import memory_free_bytes
+from murmura.swarm.system.readings import process_age_s
 
 SCENARIOS: Final = {
     "pipeline": "murmura.node.demo.scenarios.pipeline.scenario",
@@ -87,7 +88,8 @@ def _play(scenario: Any, options: Options, folder: Path, screen: Screen, model: 
 @contextmanager
 def _work_folder(keep: Path | None) -> Iterator[Path]:
     """Yield a private directory with a path short enough for sockets. Artifacts go to `keep`."""
-    folder = Path(tempfile.mkdtemp(prefix="murmura-"))
+    longest = len("/murmura-12345678/name-of-a-node/run") + SOCKET_NAME_BYTES_MAX
+    folder = Path(tempfile.mkdtemp(prefix="murmura-", dir=temporary_root(longest)))
     try:
         yield folder
     finally:

@@ -26,6 +26,7 @@ from murmura.node.dht.messages import (
 from murmura.node.errors import NodeError
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.schema import SchemaError, decode
+from murmura.swarm.system.tether import tethered_group
 
 log = logging.getLogger(__name__)
 
@@ -138,12 +139,7 @@ async def dht_process(p2pd_socket: Path, runtime_dir: Path) -> AsyncIterator[Dht
 
 
 def _spawn(control_fd: int, p2pd_socket: Path, runtime_dir: Path) -> subprocess.Popen[bytes]:
-    """Start the interpreter from this thread.
-
-    `trio.lowlevel.open_process` forks in a worker thread, and the parent-death signal follows the
-    thread, so the process would be killed when trio retires the idle worker. `-P` keeps the
-    current directory out of the import path.
-    """
+    """Start the interpreter. `-P` keeps the current directory out of the import path."""
     arguments = ["--control-fd", str(control_fd), "--p2pd", str(p2pd_socket)]
     arguments += ["--runtime-dir", str(runtime_dir)]
     return subprocess.Popen(
@@ -152,8 +148,7 @@ def _spawn(control_fd: int, p2pd_socket: Path, runtime_dir: Path) -> subprocess.
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         pass_fds=(control_fd,),
-        # Ctrl-C, or `timeout`, signals the whole group: the daemon withdraws its records while it drains.
-        process_group=0,
+        process_group=tethered_group(),
     )
 
 

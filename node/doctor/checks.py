@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.from_outside import from_outside
-from murmura.node.doctor.gpu import device_choice, find_gpus, verify_gpus
+from murmura.node.doctor.gpu import device_choice, find_gpus, verify_gpus, verify_mps
 from murmura.node.doctor.reachability import (
     connected_addresses,
     dials,
@@ -24,6 +24,7 @@ from murmura.node.doctor.reachability import (
     running_node,
     second_time,
 )
+from murmura.node.doctor.transport import startable_p2pd
 from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.host.config import Effective, NodeConfig, flag_name
 from murmura.node.host.container import cores_available, memory_limit_bytes
@@ -33,15 +34,14 @@ from murmura.node.host.identity import Identity
 from murmura.node.host.limits import raise_descriptor_limit
 from murmura.node.host.paths import Paths
 from murmura.node.p2pd.addresses import check_can_listen
-from murmura.node.p2pd.process import find_p2pd
 from murmura.node.run.disk import checkpoint_bytes
 from murmura.node.run.file import check_data, check_node_options, options_of
 from murmura.node.run.forecast import check_fits, forecasts, memory_free_bytes
 from murmura.node.run.membership import Membership, resolve
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device_names import device_names
-from murmura.swarm.hosting.meminfo import meminfo_bytes
+from murmura.swarm.hosting.device_names import MPS, device_names
+from murmura.swarm.system.readings import available_memory_bytes
 
 DESCRIPTORS_MIN: Final = 2048
 """768 peer streams, as many to p2pd, and headroom."""
@@ -53,17 +53,15 @@ _WRITTEN_BYTES: Final = 1 << 20
 
 
 def examine(effective: Effective) -> Iterator[Finding]:
-    """Yield one finding per check. Starts nothing, but creates the directories like `murmura run`."""
+    """Yield one finding per check. Starts no node, but creates the directories like `murmura run`."""
     config, paths = effective.config, effective.paths
     yield _try("folders", lambda: f"state in {paths.state_dir}", paths.prepare)
     yield _try("disk", lambda: "writable", lambda: _write_something(paths.state_dir))
     yield _try("processes", lambda: "can be started", _start_something)
     yield _try("identity", lambda: _identity(effective))
-    yield _try("transport", lambda: str(find_p2pd()))
+    yield _try("transport", lambda: str(startable_p2pd()))
     yield _try("torch", _torch)
-    yield find_gpus()
-    yield from (gpus := [] if "cpu" in device_names(config.device) else verify_gpus())
-    yield from device_choice(config.device, gpus)
+    yield from _devices(config.device)
     yield _versions()
     status = running_node(paths)
     if status is not None:
@@ -106,6 +104,15 @@ def _torch() -> str:
     if importlib.util.find_spec("torch") is None:
         raise ConfigError("torch is not installed", "`pip install torch`")
     return "installed"
+
+
+def _devices(setting: str) -> Iterator[Finding]:
+    if setting == MPS:
+        yield from verify_mps()
+        return
+    yield find_gpus()
+    yield from (gpus := [] if "cpu" in device_names(setting) else verify_gpus())
+    yield from device_choice(setting, gpus)
 
 
 def _ports(config: NodeConfig) -> Iterator[Finding]:
@@ -236,8 +243,7 @@ def _descriptors() -> Finding:
 
 
 def _memory() -> Finding:
-    if (available := meminfo_bytes("MemAvailable")) is None:
-        return Finding("memory", True, "unknown")
+    available = available_memory_bytes()
     available = min(available, memory_limit_bytes() or available)
     detail = f"{available >> 20} MB available, {cores_available()} CPU cores"
     return Finding("memory", available >= MEMORY_MIN_BYTES, detail, "close other programs")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.doctor.finding import Finding
-from murmura.swarm.hosting.device_names import ALL, device_names, names_several
+from murmura.swarm.hosting.device_names import ALL, MPS, device_names, names_several
 
 _DRIVER: Final = Path("/proc/driver/nvidia/gpus")
 _MODEL: Final = re.compile(r"^Model:\s*(\S.*)$", re.MULTILINE)
@@ -50,6 +50,15 @@ def verify_gpus(
     version = _torch_version() if torch_version is None else torch_version
     if not (any(driver.glob("*/information")) and _BUILT_FOR.search(version)):
         return []
+    return _checked(command, timeout_s)
+
+
+def verify_mps(*, command: Sequence[str] = _CHECK, timeout_s: float = _CHECK_S) -> list[Finding]:
+    """Compare a Mac's GPU with the CPU."""
+    return _checked([*command, MPS], timeout_s)
+
+
+def _checked(command: Sequence[str], timeout_s: float) -> list[Finding]:
     try:
         done = subprocess.run(
             command, capture_output=True, errors="replace", timeout=timeout_s, check=True

@@ -8,19 +8,19 @@ import sys
 
 from murmura.node.doctor.finding import Finding
 from murmura.node.doctor.gpu import HINT
-from murmura.swarm.hosting.device import check_device, describe_device, gpus
+from murmura.swarm.hosting.device import check_device, describe_device, gpu_named, gpus
 from murmura.swarm.hosting.errors import DeviceError
 
 
-def check_gpus() -> list[Finding]:
-    """Return one finding per GPU."""
+def check_gpus(*names: str) -> list[Finding]:
+    """Return one finding per named GPU, or else per CUDA device."""
     missing = Finding("gpu check", False, "the driver lists a GPU, but PyTorch finds none", HINT)
-    return [_check(device) for device in gpus()] or [missing]
+    return [_check(device) for device in names or gpus()] or [missing]
 
 
-def _check(device: str) -> Finding:
+def _check(name: str) -> Finding:
     try:
-        error = check_device(device)
+        error = check_device(device := gpu_named(name))
     except DeviceError as failure:
         return Finding("gpu check", False, str(failure), HINT)
     detail = f"{describe_device(device)} matches the CPU (relative error {error:.1e})"
@@ -29,7 +29,8 @@ def _check(device: str) -> Finding:
 
 def main() -> None:
     """Print the findings as one line of JSON."""
-    sys.stdout.write(json.dumps([dataclasses.asdict(found) for found in check_gpus()]) + "\n")
+    findings = check_gpus(*sys.argv[1:])
+    sys.stdout.write(json.dumps([dataclasses.asdict(found) for found in findings]) + "\n")
 
 
 if __name__ == "__main__":

@@ -28,11 +28,6 @@ def unix_s() -> float:
     return time.time()  # noqa: TID251 - the one place
 
 
-def slept_s() -> float:
-    """Return the time spent suspended since boot. Only differences are meaningful."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
-
-
 class WallClock:
     """Detects wall clock jumps by comparison with the monotonic clock."""
 

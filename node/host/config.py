@@ -109,7 +109,7 @@ class NodeConfig:
     bootstrap: Annotated[tuple[Multiaddr, ...], Size(0, 32)] = ()
     """More addresses to join through, besides the invite's."""
     device: Annotated[str, Size(1, 256)] = "auto"
-    """Where the model is computed: cpu, cuda, cuda:1, a list such as cuda:0,cuda:1, or all; auto takes one GPU if torch finds any."""
+    """Where the model is computed: cpu, mps, cuda, cuda:1, a list such as cuda:0,cuda:1, or all; auto takes one CUDA GPU if torch finds any."""
     threads: Annotated[int, Range(1, 1024)] | None = None
     """Compute threads; unset takes all cores of the machine, or of the container, but one, and at least one."""
     nice: Annotated[int, Range(0, 19)] = 5

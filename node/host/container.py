@@ -7,10 +7,11 @@ The limits of all ancestor groups also apply.
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
+
+from murmura.swarm.system.calls import usable_cores
 
 _GROUPS: Final = Path("/sys/fs/cgroup")
 _OURS: Final = Path("/proc/self/cgroup")
@@ -20,7 +21,7 @@ _UNLIMITED_BYTES: Final = 1 << 60
 
 def cores_available(groups: Path = _GROUPS, ours: Path = _OURS) -> int:
     """Return how many cores this process may use at once, rounded up; at least one."""
-    cores = float(len(os.sched_getaffinity(0)))
+    cores = float(usable_cores())
     for folder in _folders(groups, ours, "cpu"):
         quota, _, period = (_read(folder / "cpu.max") or "max 100000").partition(" ")
         if quota == "max":

@@ -7,11 +7,11 @@ glibc reuses the memory of freed tensors poorly: a step that needs 100 MB of act
 from __future__ import annotations
 
 import ctypes
-import mmap
-from pathlib import Path
 from typing import Final
 
 import trio
+
+from murmura.swarm.system.readings import resident_bytes
 
 _CHECK_S: Final = 0.05
 _GROWTH_BYTES: Final = 64 << 20
@@ -29,7 +29,3 @@ async def trim_above(target_bytes: int) -> None:
             await trio.to_thread.run_sync(trim, ctypes.c_size_t(0))
             lowest = resident_bytes()
         await trio.sleep(_CHECK_S)
-
-
-def resident_bytes() -> int:
-    return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE

@@ -1,25 +1,25 @@
-"""A node's resource limits and usage: file descriptors, niceness, memory and threads.
-
-Linux only, like the node. Values come from /proc, which takes microseconds and no dependency.
-"""
+"""A node's resource limits and usage: file descriptors, memory and threads."""
 
 from __future__ import annotations
 
 import logging
 import os
-import platform
 import resource
-import time
-from collections.abc import Iterator, MutableMapping
+from collections.abc import MutableMapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any, Final
+
+import psutil
+
+from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.system.readings import cpu_model, family
 
 log = logging.getLogger(__name__)
 
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
-_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
+_DESCRIPTOR_LIMITS: Final = (65_536, 10_240)
+"""Tried after the hard limit, which macOS reports as infinite but does not grant."""
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS")
 
 
@@ -35,30 +35,16 @@ class Usage:
 
 
 def raise_descriptor_limit() -> int:
-    """Raise the soft limit of open files to the hard one, for us and our children, and return it."""
+    """Raise the soft limit of open files as far as allowed, for us and our children, and return it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        except (
-            ValueError,
-            OSError,
-        ) as error:  # macOS reports an infinite hard limit it does not grant
-            log.warning("open files stay limited to %d: %s", soft, error)
-            return soft
-    return hard
-
-
-def descriptors_open() -> int:
-    """How many descriptors this process has open."""
-    return len(os.listdir("/proc/self/fd"))
-
-
-def be_nice(nice: int) -> None:
-    """Lower our priority to `nice`; children inherit it. Never raises it: that needs root."""
-    missing = nice - os.getpriority(os.PRIO_PROCESS, 0)
-    if missing > 0:
-        os.nice(missing)
+    if soft == hard:
+        return soft
+    for limit in (hard, *(limit for limit in _DESCRIPTOR_LIMITS if limit > soft)):
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return limit
+    log.warning("open files stay limited to %d", soft)
+    return soft
 
 
 def cap_library_threads(threads: int, environ: MutableMapping[str, str] | None = None) -> None:
@@ -78,59 +64,15 @@ def usage() -> Usage:
 
 def usage_of(root: int) -> Usage:
     """Return the total usage of a process and its descendants, skipping any that exit meanwhile."""
-    processes, pages, ticks = 0, 0, 0
+    processes, memory_bytes, cpu_seconds = 0, 0, 0.0
     for pid in family(root):
-        try:
-            process_pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-            # Fields after the command name, which may itself hold spaces: state is the first.
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        except (OSError, IndexError):
-            continue
-        processes += 1
-        pages += process_pages
-        ticks += int(fields[11]) + int(fields[12])
-    return Usage(processes, pages * _PAGE_BYTES, ticks / _TICKS_PER_S)
-
-
-def cores_busy(stat: Path = Path("/proc/stat")) -> float:
-    """Return this machine's busy CPU seconds since boot over all cores, excluding steal time."""
-    fields = stat.read_text().split("\n", 1)[0].split()[1:]
-    ticks = [int(field) for field in fields[:8]]  # user nice system idle iowait irq softirq steal
-    idle, waiting, stolen = ticks[3], ticks[4], ticks[7]
-    return (sum(ticks) - idle - waiting - stolen) / _TICKS_PER_S
-
-
-def on_battery(supplies: Path = Path("/sys/class/power_supply")) -> bool:
-    """Return whether the machine runs on battery. Batteries of peripherals do not count."""
-    return any(
-        _fact(supply, "type") == "Battery"
-        and _fact(supply, "scope") != "Device"
-        and _fact(supply, "status") == "Discharging"
-        for supply in supplies.glob("*")
-    )
-
-
-def _fact(supply: Path, name: str) -> str:
-    try:
-        return (supply / name).read_text("ascii", "replace").strip()
-    except OSError:
-        return ""
-
-
-def family(pid: int) -> Iterator[int]:
-    """Yield `pid` and its living descendants."""
-    yield pid
-    try:
-        tasks = os.listdir(f"/proc/{pid}/task")
-    except OSError:
-        return
-    for task in tasks:
-        try:
-            children = Path(f"/proc/{pid}/task/{task}/children").read_text().split()
-        except OSError:
-            continue
-        for child in children:
-            yield from family(int(child))
+        with suppress(psutil.Error):
+            process = psutil.Process(pid)
+            memory, times = process.memory_info(), process.cpu_times()
+            processes += 1
+            memory_bytes += memory.rss
+            cpu_seconds += times.user + times.system
+    return Usage(processes, memory_bytes, cpu_seconds)
 
 
 class MemoryLimit:
@@ -167,29 +109,10 @@ class MemoryLimit:
         return f"over the memory limit of {self._limit_bytes >> 20} MB"
 
 
-def peak_resident_bytes() -> int:
-    """Return this process's peak resident memory. `getrusage` would include its parent's."""
-    return int(Path("/proc/self/status").read_bytes().partition(b"VmHWM:")[2].split()[0]) << 10
-
-
 def processor() -> dict[str, Any]:
     """Return the CPU model, the usable cores and the date, as context for measurements."""
-    model = platform.machine()
-    try:
-        for line in Path("/proc/cpuinfo").read_text("utf-8", "replace").splitlines():
-            if line.startswith("model name"):
-                model = line.partition(":")[2].strip()
-                break
-    except OSError:
-        pass  # not everywhere; the architecture has to do
     return {
-        "processor": model,
-        "cores": len(os.sched_getaffinity(0)),
+        "processor": cpu_model(),
+        "cores": usable_cores(),
         "date": datetime.now(UTC).date().isoformat(),
     }
-
-
-def process_age_s() -> float:
-    """Seconds since this process was started, imports included."""
-    fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / _TICKS_PER_S

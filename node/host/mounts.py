@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 _CLONE_NEWNS: Final = 0x20000
+_O_PATH: Final = 0o10000000
 _MS_BIND: Final = 0x1000
 _MS_REC: Final = 0x4000
 _MS_SLAVE: Final = 0x80000
@@ -20,7 +21,7 @@ _MNT_DETACH: Final = 2
 def revealed(closed: Collection[Path], wanted: Collection[Path]) -> Iterator[None]:
     """Cover each closed directory with one that holds only the wanted directories below it.
 
-    The mounts exist only for this thread and those that it starts. Needs root. Raises OSError.
+    The mounts exist only for this thread and those that it starts. Needs Linux and root. Raises OSError.
     """
     with ExitStack() as stack:
         if closed:
@@ -31,7 +32,7 @@ def revealed(closed: Collection[Path], wanted: Collection[Path]) -> Iterator[Non
                 sources = {}
                 for path in sorted(path for path in wanted if top in path.parents):
                     if not any(parent in sources for parent in path.parents):
-                        sources[path] = os.open(path, os.O_PATH | os.O_DIRECTORY)
+                        sources[path] = os.open(path, _O_PATH | os.O_DIRECTORY)
                         opened.callback(os.close, sources[path])
                         if Path(f"/proc/self/fd/{sources[path]}").readlink() != path:
                             raise OSError(0, f"{path} was replaced by a link")

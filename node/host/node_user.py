@@ -8,23 +8,18 @@ from __future__ import annotations
 
 import os
 import pwd
-import socket
 import stat
-import struct
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from murmura.node.errors import PermissionRefusedError
-
-if TYPE_CHECKING:
-    import trio
+from murmura.swarm.system.calls import as_user, can_switch_user
 
 _LINKS_MAX: Final = 40
-_UCRED: Final = struct.Struct("3i")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,23 +55,13 @@ class NodeUser:
             stack.enter_context(self.ids())
             yield
 
-    @contextmanager
-    def ids(self) -> Iterator[None]:
-        """Take on the user's IDs. The saved ID stays root's, so the user cannot trace this process."""
-        uids, gids, groups = os.getresuid(), os.getresgid(), os.getgroups()
+    def ids(self) -> AbstractContextManager[None]:
+        """Take on the user's IDs."""
         gid, joined = self.gid or self.uid, []
         with suppress(KeyError):  # a dynamic user has no entry while its unit is stopped
             entry = pwd.getpwuid(self.uid)
             gid, joined = entry.pw_gid, os.getgrouplist(entry.pw_name, entry.pw_gid)
-        os.setgroups(joined)
-        os.setresgid(gid, gid, gid)
-        os.setresuid(self.uid, self.uid, 0)
-        try:
-            yield
-        finally:
-            os.setresuid(*uids)
-            os.setresgid(*gids)
-            os.setgroups(groups)
+        return as_user(self.uid, gid, joined)
 
     def owns(self, path: Path) -> bool:
         return owner_of(path) == self.uid
@@ -102,6 +87,11 @@ def node_user(state_dir: Path) -> NodeUser | None:
         info = real.lstat()
     except OSError:
         return None
+    if info.st_uid and not can_switch_user():
+        raise PermissionRefusedError(
+            f"{state_dir} belongs to another user, as whom root can act only on Linux",
+            f"run this command with `sudo -u '#{info.st_uid}'`",
+        )
     return NodeUser(info.st_uid, info.st_gid, real) if info.st_uid else None
 
 
@@ -144,17 +134,6 @@ def followed(path: Path) -> Path:
                 "name the directory that it leads to, if you mean that",
             )
     return real
-
-
-def peer_uid(sock: socket.socket | trio.socket.SocketType) -> int:
-    """Return the user at the other end of a Unix socket, as the kernel reports it."""
-    _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
-    return int(uid)
-
-
-def is_root() -> bool:
-    """Whether root started this process, even if it now acts as a node's user."""
-    return os.getresuid()[2] == 0
 
 
 @contextmanager

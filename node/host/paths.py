@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 import stat
+import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,10 +26,9 @@ from typing import Final
 
 from murmura.node.errors import ConfigError, PermissionRefusedError, file_error
 from murmura.protocols.ids import RunID
+from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 
 APPLICATION: Final = "murmura"
-SOCKET_PATH_BYTES_MAX: Final = 107
-"""sun_path has 108 bytes on Linux, including the terminating NUL."""
 SOCKET_NAME_BYTES_MAX: Final = 31
 """The longest socket name in the runtime directory: `/dht-p2pclient-<11 characters>.sock`."""
 KEPT_RUN: Final = "run.msgpack"
@@ -133,6 +133,12 @@ def default_runtime_dir(
     if state_dir_chosen or is_short or not _names_folder(environ, "XDG_RUNTIME_DIR"):
         return beside
     return _session_dir(environ)
+
+
+def temporary_root(name_bytes: int) -> str:
+    """Return $TMPDIR, or /tmp if a socket's path of `name_bytes` more would be too long, as on macOS."""
+    usual = tempfile.gettempdir()
+    return usual if len(os.fsencode(usual)) + name_bytes <= SOCKET_PATH_BYTES_MAX else "/tmp"
 
 
 def sockets_of(paths: Paths, environ: Mapping[str, str]) -> Iterator[Path]:

@@ -18,13 +18,14 @@ from murmura.node.errors import NodeError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import NodeConfig
 from murmura.node.host.files import write_atomically
-from murmura.node.host.limits import cores_busy, on_battery, usage
+from murmura.node.host.limits import usage
 from murmura.node.host.logs import DISPLAY, utc_text
 from murmura.node.lifecycle.state import NodeLifecycle
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.pausing import Facts, Kept, Pausing, hours_from_text
 from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.swarm.system.readings import cores_busy, on_battery
 
 log = logging.getLogger(__name__)
 

@@ -24,7 +24,7 @@ def check_installed() -> None:
     """Raise ConfigError when the extra is missing, naming it."""
     if importlib.util.find_spec("libp2p") is None:
         raise ConfigError(
-            "querying a node needs the extra `light`: Murmura installs p2pd only on Linux",
+            "querying a node needs the extra `light`: Murmura installs p2pd only on Linux and macOS",
             "install it as in the README, with `murmura[light]` instead of `murmura`",
         )
 

@@ -12,10 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import NodeError, file_error
-from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX
+from murmura.node.host.paths import temporary_root
 
-SHORT_FOLDER: Final = "/tmp"
-"""The socket's directory if $TMPDIR is too long for a socket path."""
 ORPHAN_S: Final = 30
 """p2pd exits when its last persistent connection closes, or after this long without one."""
 _NAME_BYTES: Final = len("/murmura-12345678/p2pd.sock")
@@ -29,7 +27,7 @@ class ShortP2pd:
         """Raises NodeError when there is no room for its socket, or it cannot be started."""
         try:
             self._folder = tempfile.TemporaryDirectory(
-                prefix="murmura-", dir=_folder_for_socket(), ignore_cleanup_errors=True
+                prefix="murmura-", dir=temporary_root(_NAME_BYTES), ignore_cleanup_errors=True
             )
         except OSError as error:
             raise file_error(error, "cannot create a temporary directory") from error
@@ -79,8 +77,3 @@ class ShortP2pd:
             self._child.kill()
             self._child.wait()
         self._folder.cleanup()
-
-
-def _folder_for_socket() -> str:
-    usual = tempfile.gettempdir()
-    return usual if len(os.fsencode(usual)) + _NAME_BYTES <= SOCKET_PATH_BYTES_MAX else SHORT_FOLDER

@@ -17,6 +17,6 @@ def find_p2pd() -> Path:
         if os.access(path, os.X_OK):
             return path
     raise ConfigError(
-        "the transport (p2pd) is not installed: it comes with hivemind, which Murmura installs only on Linux",
-        hint="nodes need Linux on x86-64 or aarch64; elsewhere, the extra `light` can query remote nodes",
+        "the transport (p2pd) is not installed: it comes with hivemind, which Murmura installs only on Linux and macOS",
+        hint="nodes need Linux or macOS, or WSL 2 on Windows; elsewhere, the extra `light` can query remote nodes",
     )

@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import subprocess
-import sys
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -18,15 +17,16 @@ from typing import Final
 import trio
 
 from murmura.node.errors import ConfigError, NodeError
-from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX, make_private_dir
+from murmura.node.host.paths import make_private_dir
 from murmura.node.p2pd.addresses import check_can_listen
 from murmura.node.p2pd.binary import find_p2pd as find_p2pd
 from murmura.node.p2pd.client import ControlClient, P2pdGoneError
 from murmura.protocols.ids import PeerID
+from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
+from murmura.swarm.system.tether import tethered_group
 
 log = logging.getLogger(__name__)
 
-_LAUNCHER: Final = Path(__file__).with_name("launch.py")
 _STOP_S_MAX: Final = 2.0
 """Grace period before p2pd is killed. It normally exits in milliseconds."""
 _POLL_S: Final = 0.02
@@ -42,7 +42,7 @@ class P2pdOptions:
     identity_path: Path
     """See node.host.identity; p2pd reads the file itself."""
     runtime_dir: Path
-    """Holds the two sockets; created 0700. Keep it short: a socket path has at most 107 bytes."""
+    """Holds the two sockets; created 0700. Keep it short: a socket path has about 100 bytes."""
     listen: Sequence[str] = ("/ip4/0.0.0.0/tcp/0",)
     announce: Sequence[str] = ()
     """Addresses announced instead of those that p2pd detects, for port forwarding."""
@@ -93,9 +93,8 @@ class P2pdStartError(NodeError):
 class P2pdProcess:
     """A running p2pd, ready for requests."""
 
-    def __init__(self, child: subprocess.Popen[bytes]) -> None:
+    def __init__(self, child: trio.Process) -> None:
         self._child = child
-        self._pidfd = os.pidfd_open(child.pid)
         self._lines: deque[str] = deque(maxlen=_LINES_KEPT)
         self._logged = _LogBudget()
         self._log_read = trio.Event()
@@ -106,9 +105,7 @@ class P2pdProcess:
 
     async def exited(self) -> int:
         """Wait for its end and return the exit code, negative for a signal."""
-        while (code := self._child.poll()) is None:
-            await trio.lowlevel.wait_readable(self._pidfd)
-        return code
+        return await self._child.wait()
 
     def last_lines(self) -> str:
         """Return the last log lines, escaped."""
@@ -131,9 +128,8 @@ class P2pdProcess:
     async def read_log(self) -> None:
         """Forward p2pd's output to our log until it exits."""
         assert self._child.stdout is not None
-        pipe = trio.lowlevel.FdStream(os.dup(self._child.stdout.fileno()))
         pending = b""
-        async with pipe:
+        async with self._child.stdout as pipe:
             async for chunk in pipe:
                 *lines, pending = (pending + chunk).split(b"\n")
                 pending = pending[-_LINE_BYTES_MAX:]
@@ -164,9 +160,6 @@ class P2pdProcess:
             if self._child.poll() is None:
                 self._child.kill()
                 await self.exited()
-        os.close(self._pidfd)
-        if self._child.stdout is not None:
-            self._child.stdout.close()
 
 
 @asynccontextmanager
@@ -187,7 +180,7 @@ async def running_p2pd(options: P2pdOptions, nursery: trio.Nursery) -> AsyncIter
             f"/{family}/{host.strip('[]')}/tcp/{port}", setting="--transport-metrics-listen"
         )
     options.control_path.unlink(missing_ok=True)  # p2pd refuses to bind to what a dead one left
-    process = P2pdProcess(_spawn(options))
+    process = P2pdProcess(await _spawn(options))
     nursery.start_soon(process.read_log)
     try:
         yield process
@@ -195,19 +188,16 @@ async def running_p2pd(options: P2pdOptions, nursery: trio.Nursery) -> AsyncIter
         await process.stop()
 
 
-def _spawn(options: P2pdOptions) -> subprocess.Popen[bytes]:
-    """Start the process from this thread, whose end would kill it (see launch.py). Takes about 2 ms."""
-    launcher = [sys.executable, "-I", "-S", str(_LAUNCHER), str(os.getpid())]
+async def _spawn(options: P2pdOptions) -> trio.Process:
     environment = os.environ | {"GOLOG_LOG_LEVEL": "warn", "GOLOG_LOG_FMT": "json"}
     try:
-        return subprocess.Popen(
-            [*launcher, str(find_p2pd()), *_arguments(options)],
+        return await trio.lowlevel.open_process(
+            [str(find_p2pd()), *_arguments(options)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env=environment,
-            # Ctrl-C, or `timeout`, signals the whole group: the daemon must still have its transport while it drains.
-            process_group=0,
+            process_group=tethered_group(),
         )
     except OSError as error:
         raise P2pdStartError(f"p2pd could not be started: {error}") from error

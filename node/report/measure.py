@@ -13,7 +13,7 @@ import torch
 
 from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.host.config import NodeConfig
-from murmura.node.host.limits import peak_resident_bytes, processor
+from murmura.node.host.limits import processor
 from murmura.node.report import baseline
 from murmura.node.report.figures import Memory, Report
 from murmura.node.report.random_run import fitting_run, random_task
@@ -31,6 +31,7 @@ from murmura.swarm.huggingface.extra import quietly
 from murmura.swarm.huggingface.offline import offline
 from murmura.swarm.learner.workers.opening import open_learner
 from murmura.swarm.measuring import rate
+from murmura.swarm.system.readings import peak_resident_bytes
 
 _COMPARED_LENGTHS: Final = (128, 80)
 """Short enough for a CPU with the largest model, and unequal, so that packing is tested."""

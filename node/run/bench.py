@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from murmura.node.errors import ConfigError, file_error
 from murmura.node.host.config import NodeConfig
-from murmura.node.host.limits import be_nice, cap_library_threads
+from murmura.node.host.limits import cap_library_threads
 from murmura.node.modes import info_of
 from murmura.node.run.forecast import too_large_part
 from murmura.protocols.run import RunSpec
@@ -21,6 +21,7 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.hosting.threads import load_torch
 from murmura.swarm.measuring import Measured, rate
+from murmura.swarm.system.calls import be_nice, flush
 
 _BLOCK: Final = 8 << 20
 _WRITTEN_BYTES: Final = 64 << 20
@@ -84,7 +85,7 @@ def _written_per_s(folder: Path, block: bytes) -> float:
             for _ in range(_WRITTEN_BYTES // len(block)):
                 file.write(block)
             file.flush()
-            os.fsync(file.fileno())
+            flush(file.fileno())
             return _WRITTEN_BYTES / (time.monotonic() - began_s)
     except OSError as error:
         raise file_error(error, f"cannot write in {folder}") from error

@@ -28,7 +28,7 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.data.errors import DataError, DataMismatchError
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.places import beside, is_within
-from murmura.swarm.hosting.device_names import names_several
+from murmura.swarm.hosting.device_names import MPS, names_several
 from murmura.swarm.mode_info import NodeOptions
 
 _MOVED: Final = {
@@ -229,9 +229,13 @@ def check_node_options(spec: RunSpec, node_options: NodeOptions) -> None:
     if not (node_options.host or node_options.train):
         return  # a helper takes no part in the mode
     info = info_of(spec.mode)
-    if node_options.device.startswith("cuda") and not info.takes_device:
+    if node_options.device.startswith(("cuda", MPS)) and not info.takes_device:
         raise ConfigError(
             f"the mode {spec.mode} runs only on the CPU", "use `murmura run --device cpu`"
+        )
+    if node_options.device == MPS and getattr(spec.model, "dtype", "") == "float64":
+        raise ConfigError(
+            "this run computes in float64, which mps lacks", "use `murmura run --device cpu`"
         )
     if names_several(node_options.device) and not info.takes_devices:
         raise ConfigError(

@@ -16,9 +16,9 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import InstalledModelSpec
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.meminfo import meminfo_bytes
 from murmura.swarm.huggingface.folder import weight_files
 from murmura.swarm.mode_info import Forecast
+from murmura.swarm.system.readings import available_memory_bytes, total_memory_bytes
 
 PROGRAM_BYTES: Final = 500 << 20
 """The memory of a node with torch, p2pd and the DHT, before it has a model."""
@@ -52,7 +52,7 @@ class Machine:
 
 def usable_machine(config: NodeConfig) -> Machine:
     """Return the memory that a new run may plan to use here."""
-    return _machine(config, _smallest(int(_USABLE_SHARE * _meminfo("MemTotal")), config))
+    return _machine(config, _smallest(int(_USABLE_SHARE * total_memory_bytes()), config))
 
 
 def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
@@ -229,22 +229,17 @@ def _machine(config: NodeConfig, host_bytes: int | None = None) -> Machine:
 
 def memory_total_bytes(config: NodeConfig) -> int:
     """Return this node's memory limit, given the machine, its container and `memory_max_mb`."""
-    return _smallest(_meminfo("MemTotal"), config)
+    return _smallest(total_memory_bytes(), config)
 
 
 def memory_free_bytes(config: NodeConfig) -> int:
     """Return what this node may take now."""
-    return _smallest(_meminfo("MemAvailable"), config)
+    return _smallest(available_memory_bytes(), config)
 
 
 def _smallest(machine_bytes: int, config: NodeConfig) -> int:
     wanted = None if config.memory_max_mb is None else config.memory_max_mb << 20
     return min(n for n in (machine_bytes, wanted, memory_limit_bytes()) if n is not None)
-
-
-def _meminfo(key: str) -> int:
-    """Treat an unknown amount of memory as unlimited."""
-    return meminfo_bytes(key) or 1 << 62
 
 
 def _text_of(count: int) -> str:

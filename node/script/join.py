@@ -32,6 +32,7 @@ from murmura.node.assembly.training import TrainingService, context_of
 from murmura.node.errors import NodeError
 from murmura.node.host.clock import unix_s
 from murmura.node.host.config import load
+from murmura.node.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
 from murmura.node.services import Service
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Mode, RunContext
@@ -52,7 +53,8 @@ class Swarm:
 
     def __init__(self, startup_of: Callable[[Path, Path], Any], folder: Path | None) -> None:
         self._startup_of = startup_of
-        self._scratch = Path(tempfile.mkdtemp(prefix="murmura-"))
+        longest = len("/murmura-12345678/run") + SOCKET_NAME_BYTES_MAX
+        self._scratch = Path(tempfile.mkdtemp(prefix="murmura-", dir=temporary_root(longest)))
         """Has a short path, as sockets need."""
         self._folder = folder or self._scratch
         self._thread = threading.Thread(target=self._main, name="murmura", daemon=True)

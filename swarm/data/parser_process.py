@@ -8,11 +8,9 @@ Each request is a line of JSON. Responses are frames, prefixed with their kind a
 
 from __future__ import annotations
 
-import ctypes
 import json
 import logging
 import os
-import resource
 import signal
 import struct
 import subprocess
@@ -27,6 +25,8 @@ from murmura.swarm.data.formats import opened
 from murmura.swarm.data.parsers import READERS
 from murmura.swarm.data.row_parsers import ROW_READERS
 from murmura.swarm.data.shard_readers import SHARD_READERS
+from murmura.swarm.system.memory_cap import cap_memory
+from murmura.swarm.system.tether import tethered_group
 
 MEMORY_MAX: Final = 1 << 30
 """Bytes. The largest real documents need a few hundred megabytes."""
@@ -35,7 +35,6 @@ FILE_CPU_S: Final = 600.0
 _COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.data.parser_process")
 _FRAME: Final = struct.Struct("<cI")
 _TEXT, _END, _PROBLEM = b"t", b"e", b"p"
-_PR_SET_PDEATHSIG: Final = 1
 _FORBIDDEN: Final = (
     "socket.",
     "subprocess.",
@@ -97,7 +96,11 @@ class Parser:
 
     def _start(self) -> subprocess.Popen[bytes]:
         self._process = subprocess.Popen(
-            _COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+            _COMMAND,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            process_group=tethered_group(),
         )
         return self._process
 
@@ -124,11 +127,8 @@ def _read_frame(stream: IO[bytes]) -> tuple[bytes, bytes] | None:
 
 
 def main() -> None:
-    """Serve requests until the input ends or the thread reading the responses exits."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_MAX, MEMORY_MAX))
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    """Serve requests until the input ends."""
+    cap_memory(MEMORY_MAX)
     logging.disable()  # pypdf warns of every oddity
     requests, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)  # keep library output out of our responses

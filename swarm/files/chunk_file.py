@@ -11,6 +11,7 @@ from pathlib import Path
 
 from murmura.swarm.hosting.progress import advance
 from murmura.swarm.state.manifest import Manifest
+from murmura.swarm.system.calls import reserve
 
 
 class ChunkFile:
@@ -33,7 +34,7 @@ class ChunkFile:
     def reserve(self, chunks: Iterable[int]) -> None:
         """Allocate disk space before `chunk` is written: a mapping that runs out of it kills the process."""
         for index in chunks:
-            os.posix_fallocate(self.descriptor, *self._extent(index))
+            reserve(self.descriptor, *self._extent(index))
 
     def chunk(self, index: int) -> memoryview:
         """Map one chunk, for as long as the result is referenced."""

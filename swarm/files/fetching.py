@@ -7,7 +7,6 @@ the list, and the file against the hash. On a mismatch, the list's sender is bla
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -25,6 +24,7 @@ from murmura.swarm.state.chunks import ChunkFetch, FetchError
 from murmura.swarm.state.fetch import FetchPlan
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 from murmura.swarm.state.manifest import Manifest
+from murmura.swarm.system.calls import flush, reserve
 
 _READ_BYTES: Final = 1 << 20
 
@@ -88,7 +88,7 @@ class _PartialFile(ChunkFile):
     def __init__(self, path: Path, manifest: Manifest) -> None:
         try:
             super().__init__(path, manifest)
-            os.posix_fallocate(self.descriptor, 0, manifest.byte_count)
+            reserve(self.descriptor, 0, manifest.byte_count, on_block=advance)
         except OSError:
             path.unlink(missing_ok=True)
             raise
@@ -105,7 +105,7 @@ class _PartialFile(ChunkFile):
             while data := file.read(_READ_BYTES):
                 digest.update(data)
                 advance()
-            os.fsync(file.fileno())
+            flush(file.fileno())
         if digest.hexdigest() != sha256:
             self.path.unlink()
             return False

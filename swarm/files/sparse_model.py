@@ -6,7 +6,6 @@ the rest of their file, and any member can pass on those that it has.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -46,6 +45,7 @@ from murmura.swarm.state.chunks import ChunkFetch, FetchError
 from murmura.swarm.state.fetch import FetchPlan
 from murmura.swarm.state.files import replacing, write_all
 from murmura.swarm.state.manifest import Manifest
+from murmura.swarm.system.calls import flush
 
 _MANIFEST_SUFFIX: Final = ".chunks"
 
@@ -182,7 +182,7 @@ class SparseModel:
     def _publish(self) -> None:
         """Link instead of renaming: a stage may be loading, and a crash must leave a valid directory."""
         for named, file in zip(self._named, self._verified, strict=True):
-            os.fsync(file.descriptor)
+            flush(file.descriptor)
             with suppress(FileExistsError):
                 (self._folder / named.name).hardlink_to(file.path)
         (self._folder / PARTIAL_LIST).unlink(missing_ok=True)

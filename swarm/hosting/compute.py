@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import functools
 import logging
-import os
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -32,6 +31,7 @@ from murmura.swarm.hosting.errors import BusyError, ClosedError, StepInterrupted
 from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.system.calls import be_nice
 
 log = logging.getLogger(__name__)
 
@@ -221,9 +221,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     # --- on the compute thread ---
 
     def _main(self) -> None:
-        if self._nice:
-            # Niceness is per thread on Linux, and torch's threads inherit it from this one.
-            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), self._nice)
+        be_nice(self._nice)  # torch's threads inherit it
         try:
             with self.activity:
                 self._prepare()

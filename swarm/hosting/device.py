@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import logging
-import os
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
@@ -13,14 +12,16 @@ from typing import Any, Final
 import torch
 from torch import Tensor, nn
 
-from murmura.swarm.hosting.device_names import ALL, device_names
+from murmura.swarm.hosting.device_names import ALL, MPS, device_names
 from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.meminfo import meminfo_bytes
+from murmura.swarm.system.readings import available_memory_bytes
 
 log = logging.getLogger(__name__)
 
 ACCELERATOR = "cuda"
 """The torch device type that `--device cuda` and `auto` select. Its module has the API of `torch.cuda`."""
+METAL = "mps"
+"""The torch device type that `--device mps` selects. It shares the host's memory and has no float64."""
 _BFLOAT16_CAPABILITY: Final = 8
 """Older GPUs only emulate bfloat16, which is slower than float32."""
 _ERROR_MAX: Final = 0.05
@@ -33,6 +34,14 @@ def _backend() -> Any:
     return getattr(torch, ACCELERATOR)
 
 
+def _metal() -> Any:
+    return getattr(torch, METAL)
+
+
+def _is_metal(device: str | torch.device) -> bool:
+    return torch.device(device).type == METAL
+
+
 def gpus() -> list[str]:
     """Return the GPUs that torch finds, whether or not they work."""
     count = _backend().device_count() if _backend().is_available() else 0
@@ -40,10 +49,10 @@ def gpus() -> list[str]:
 
 
 def find_device(wanted: str) -> str:
-    """Return torch's name for `auto`, `cpu`, `cuda` or `cuda:1`, and make a GPU the calling thread's current one.
+    """Return torch's name for `auto`, `cpu`, `mps`, `cuda` or `cuda:1`, and make a GPU the calling thread's current one.
 
-    A GPU must pass `check_device`. `auto` takes the first that does, else the CPU. Of several
-    devices, this returns the first. Raises DeviceError.
+    A GPU must pass `check_device`. `auto` takes the first CUDA device that does, else the CPU.
+    Of several devices, this returns the first. Raises DeviceError.
     """
     wanted = device_names(wanted)[0]
     if wanted == "cpu":
@@ -56,7 +65,7 @@ def find_device(wanted: str) -> str:
             except DeviceError as error:
                 log.warning("GPU not used: %s", error)
         return "cpu"
-    check_device(device := _gpu_named(wanted))
+    check_device(device := gpu_named(wanted))
     return device
 
 
@@ -66,10 +75,15 @@ def find_devices(wanted: str) -> list[str]:
     if wanted == ALL:
         return [first] if first == "cpu" else gpus()[gpus().index(first) :]
     further = device_names(wanted)[1:]
-    return [first, *(name if name == "cpu" else _gpu_named(name) for name in further)]
+    return [first, *(name if name == "cpu" else gpu_named(name) for name in further)]
 
 
-def _gpu_named(wanted: str) -> str:
+def gpu_named(wanted: str) -> str:
+    """Return torch's name for a GPU, whether or not it works. Raises DeviceError."""
+    if wanted == MPS:
+        if not _metal().is_available():
+            raise DeviceError("torch finds no Apple GPU here, and --device asks for mps")
+        return f"{METAL}:0"
     found, index = gpus(), int(wanted.partition(":")[2] or 0)
     if index < len(found):
         return found[index]
@@ -85,7 +99,8 @@ def check_device(device: str) -> float:
     """
     expected = _trial(torch.device("cpu"))
     try:
-        _backend().set_device(device)
+        if not _is_metal(device):
+            _backend().set_device(device)
         actual = _trial(torch.device(device))
     except RuntimeError as failure:
         reason = str(failure).strip().partition("\n")[0]
@@ -117,15 +132,19 @@ def describe_device(device: str) -> str:
     """Return a human-readable device name."""
     if device == "cpu":
         return device
+    if _is_metal(device):
+        return f"{device} (Apple GPU, {_metal().recommended_max_memory() / 2**30:.0f} GB shared)"
     found = _backend().get_device_properties(device)
     return f"{device} ({found.name}, {found.total_memory / 2**30:.0f} GB)"
 
 
 def free_bytes(device: str | torch.device) -> int:
     """Return the free memory of a GPU, including torch's unused cache, or else of the host."""
+    if _is_metal(device):
+        allowed = _metal().recommended_max_memory() - _metal().current_allocated_memory()
+        return max(0, min(int(allowed), available_memory_bytes()))
     if torch.device(device).type != ACCELERATOR:
-        unused = os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-        return meminfo_bytes("MemAvailable") or unused
+        return available_memory_bytes()
     backend = _backend()
     cached = backend.memory_reserved(device) - backend.memory_allocated(device)
     return int(backend.mem_get_info(device)[0] + cached)
@@ -133,14 +152,16 @@ def free_bytes(device: str | torch.device) -> int:
 
 def peak_bytes(device: str) -> int:
     """Return the most memory that this process's tensors have taken on a GPU; 0 for the CPU."""
+    if _is_metal(device):  # it records no peak, but keeps freed memory
+        return int(_metal().driver_allocated_memory())
     return 0 if device == "cpu" else int(_backend().max_memory_allocated(device))
 
 
 def release_cache(device: str | torch.device) -> None:
     """Free a GPU's unused memory. After running out, call it outside the handler, whose traceback holds tensors."""
-    if torch.device(device).type == ACCELERATOR:
+    if (kind := torch.device(device).type) in (ACCELERATOR, METAL):
         gc.collect()
-        _backend().empty_cache()
+        getattr(torch, kind).empty_cache()
 
 
 def room_for_more(device: str, spare_bytes: int) -> int:
@@ -154,7 +175,7 @@ def device_of(module: nn.Module) -> torch.device:
 
 def send(tensor: Tensor, device: torch.device) -> Tensor:
     """Return a small tensor or a block on a device, without waiting for the work that is queued there."""
-    if not tensor.is_cpu or device.type == "cpu":
+    if not tensor.is_cpu or device.type != ACCELERATOR:
         return tensor.to(device)
     return (tensor.pin_memory() if device.type == "cuda" else tensor).to(device, non_blocking=True)
 

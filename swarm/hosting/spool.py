@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import mmap
-import os
 import tempfile
 import threading
 import weakref
@@ -21,6 +20,7 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.hosting.progress import advance
+from murmura.swarm.system.calls import reserve
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ def empty(elements: int, dtype: torch.dtype, folder: Path | None) -> Tensor:
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             with tempfile.TemporaryFile(dir=folder) as file:
-                _reserve(file.fileno(), byte_count)
+                reserve(file.fileno(), 0, byte_count, on_block=advance)
                 return _register(mmap.mmap(file.fileno(), byte_count)).view(dtype)
         except OSError as error:
             log.warning("temporary state stays in memory: bytes=%d reason=%s", byte_count, error)
@@ -94,16 +94,6 @@ def empty_like(vector: Tensor, dtype: torch.dtype | None = None) -> Tensor:
 
 def _folder_of(vector: Tensor) -> Path | None:
     return _offloaded.get(vector.untyped_storage()) if _offloaded else None
-
-
-def _reserve(descriptor: int, byte_count: int) -> None:
-    """Allocate the disk space now: with a mapped file, a full disk would end the process."""
-    if hasattr(os, "posix_fallocate"):
-        os.posix_fallocate(descriptor, 0, byte_count)
-        return
-    while byte_count:
-        byte_count -= os.write(descriptor, bytes(min(byte_count, _FAULT_BYTES)))
-        advance()
 
 
 def map_file(path: Path) -> Tensor:

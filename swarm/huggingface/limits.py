@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import threading
 from collections.abc import Iterator
@@ -10,6 +9,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.system.readings import total_memory_bytes
 
 if TYPE_CHECKING:
     from torch import nn
@@ -92,7 +92,7 @@ def check_sequence(outline: Any, context: int) -> None:
     in_layers = (p for name, p in outline.named_parameters() if re.search(r"\.\d+\.", name))
     widest = max((size for parameter in in_layers for size in parameter.shape), default=0)
     size = context * (context * per_pair + widest * _ELEMENT_BYTES)
-    if size > os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2:
+    if size > total_memory_bytes() // 2:
         raise DataError(
             f"one layer of this model needs {size >> 20:,} MB for a sequence of {context:,} tokens,"
             " more than half of this machine's memory: the run needs a smaller model.context"

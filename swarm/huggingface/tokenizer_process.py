@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import resource
 import signal
 import subprocess
 import sys
@@ -18,6 +17,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from murmura.swarm.data.errors import DataError
+from murmura.swarm.system.memory_cap import cap_memory
+from murmura.swarm.system.tether import tethered_group
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
@@ -56,7 +57,11 @@ class TokenizerProcess:
         requests: list[object] = [[texts, offsets]]
         if self._process is None:
             self._process = subprocess.Popen(
-                _COMMAND, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+                _COMMAND,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.DEVNULL,
+                process_group=tethered_group(),
             )
             weakref.finalize(self, _end, self._process)
             tokenizer = self._tokenizer
@@ -86,9 +91,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 def main() -> None:
     """Answer until the input ends."""
-    resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY_MAX, _MEMORY_MAX))
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
+    cap_memory(_MEMORY_MAX)
     os.environ.setdefault("RAYON_NUM_THREADS", str(min(_THREADS_MAX, os.cpu_count() or 1)))
     from tokenizers import Tokenizer
 

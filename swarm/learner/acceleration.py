@@ -16,6 +16,7 @@ from torch import nn
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.hosting.device import cpu_has_bfloat16, precision
+from murmura.swarm.hosting.device_names import MPS
 from murmura.swarm.hosting.errors import StepInterruptedError
 from murmura.swarm.hosting.module import HostedModule
 from murmura.swarm.hosting.progress import allowing
@@ -65,7 +66,8 @@ class Acceleration:
         if isinstance(module, StageModule):
             if wanted.fused:
                 module.fuse()
-            if wanted.compile and fits(_COMPILER_BYTES):
+            # torch's compiler for Apple GPUs is a prototype.
+            if wanted.compile and fits(_COMPILER_BYTES) and self._device.type != MPS:
                 self._parts = module.compilable()
         self._compiled: dict[nn.Module, Callable[..., Any]] = {}
         self._trained_s = 0.0

@@ -10,7 +10,6 @@ import base64
 import hashlib
 import itertools
 import json
-import os
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress
@@ -41,6 +40,7 @@ from murmura.swarm.state.manifest import NamedSpec
 from murmura.swarm.state.part import PartFacts
 from murmura.swarm.state.snapshot import Packed
 from murmura.swarm.state.tensor_file import header_of
+from murmura.swarm.system.calls import flush
 from murmura.swarm.tensors.wire import bytes_of, check_finite_untrusted, spec_of
 
 _UNSYNCED_BYTES_MAX: Final = 128 << 20
@@ -124,7 +124,7 @@ def _write_safetensors(
         digest.update(data)
         written += len(data)
         if written % _UNSYNCED_BYTES_MAX < len(data):
-            os.fsync(file.fileno())
+            flush(file.fileno())
     return written, digest.hexdigest()
 
 

@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final, cast
 
+from murmura.swarm.system.calls import flush
+
 PARTIAL_SUFFIX: Final = ".partial"
 
 
@@ -22,7 +24,7 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
     try:
         with cast("BinaryIO", temporary.open("wb", buffering=0)) as file:
             yield file
-            os.fsync(file.fileno())
+            flush(file.fileno())
         temporary.replace(path)
         sync_path(path.parent)
     finally:
@@ -35,7 +37,7 @@ def publish(temporary: Path, path: Path, *, mode: int | None = None) -> None:
     with temporary.open("rb+") as file:
         if mode is not None:
             os.fchmod(file.fileno(), mode)
-        os.fsync(file.fileno())
+        flush(file.fileno())
     temporary.replace(path)
     sync_path(path.parent)
 
@@ -51,7 +53,7 @@ def sync_path(path: Path) -> None:
     """Flush a file, or the names in a directory, so that a power cut cannot undo them."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        flush(descriptor)
     except OSError as error:
         if error.errno != errno.EINVAL:  # some file systems cannot sync a directory
             raise

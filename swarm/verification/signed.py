@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import Final
+
+from murmura.swarm.system.calls import flush
 
 _NAME_BYTES: Final = 32
 _KEPT_BYTES: Final = 1 << 20
@@ -27,7 +28,7 @@ class SignedPlaces:
         with self._path.open("ab") as file:
             file.write(place)
             file.flush()
-            os.fsync(file.fileno())
+            flush(file.fileno())
         self._known.add(place)
         return True
 

@@ -30,6 +30,7 @@ class State:
     """Larger allocations fail although memory is free, as they do when it is fragmented."""
     capability: tuple[int, int] = (7, 5)
     has_kernels: bool = True
+    has_float64: bool = True
     product_factor: float = 1.0
     """Multiplies every matrix product."""
     used: int = 0
@@ -71,7 +72,7 @@ class _Event:
 
 
 class _Backend(backend_registration._DummyBackendModule):
-    """`torch.card`: the part of `torch.cuda` that Murmura and torch use."""
+    """`torch.card`: the parts of `torch.cuda` and `torch.mps` that Murmura and torch use."""
 
     Event = _Event
 
@@ -93,6 +94,15 @@ class _Backend(backend_registration._DummyBackendModule):
     memory_reserved = memory_allocated
 
     def max_memory_allocated(self, device):
+        return state.peak
+
+    def recommended_max_memory(self):
+        return state.capacity
+
+    def current_allocated_memory(self):
+        return state.used
+
+    def driver_allocated_memory(self):
         return state.peak
 
     def set_device(self, device):
@@ -122,8 +132,14 @@ def _on_card(value):
     return isinstance(value, torch.Tensor) and value.device == CARD
 
 
+def _require_dtype(*tensors):
+    if not state.has_float64 and any(tensor.dtype == torch.float64 for tensor in tensors):
+        raise TypeError("the card does not support float64")
+
+
 def _as_card(tensor, into=None):
     """Return a host tensor's memory as a tensor on the card."""
+    _require_dtype(tensor)
     host = tensor.untyped_storage()
     state.allocate(host.nbytes())
     weakref.finalize(host, state.free, host.nbytes())
@@ -209,6 +225,7 @@ def _compute(op, *args, **kwargs):
 
 
 def _copy(source, target, non_blocking=False):
+    _require_dtype(source, target)
     if non_blocking and target.is_cpu:
         _pending.append((target.zero_(), _as_host(source).clone()))
         return target

@@ -20,7 +20,7 @@ from typing import Final
 
 import trio
 
-from murmura.node.host.limits import family
+from murmura.swarm.system.readings import family
 from tests.node.processes import Daemon
 
 _CHUNK: Final = 64 * 1024

@@ -12,7 +12,7 @@ import pytest
 from benchmarks.multi_device import daemons as measured
 from benchmarks.multi_device import scripts
 from murmura.node.control.local import _is_alive
-from murmura.node.host.limits import family
+from murmura.swarm.system.readings import family
 from tests.devices.runs import until, write_run
 from tests.node.processes import REPOSITORY, Daemon, daemons, environment, murmura
 from tests.patience import PATIENCE_S

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from murmura.node import exit_codes
 from murmura.node.errors import NodeError
-from murmura.node.host.limits import family
+from murmura.swarm.system.readings import family
 from tests.processes.forked import ForkedDaemon
 from tests.processes.points import POINTS, done_in_step, order
 from tests.processes.swarm import ProcessSwarm, child, pipeline

@@ -10,10 +10,11 @@ import click
 from murmura.node import exit_codes
 from murmura.node.cli.options import ChosenNode, FiniteRange, json_option, node_options, print_json
 from murmura.node.errors import ConfigError
-from murmura.node.host.limits import be_nice, cap_library_threads, processor
+from murmura.node.host.limits import cap_library_threads, processor
 from murmura.node.run.forecast import forecast_lines
 from murmura.protocols.shown import shown
 from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.system.calls import be_nice
 
 if TYPE_CHECKING:
     from murmura.node.host.config import NodeConfig
@@ -44,7 +45,7 @@ _REPORT_SECONDS: Final = 120.0
 @click.option(
     "--device",
     metavar="DEVICE",
-    help="Compute device: auto, cpu, cuda, cuda:N, a list of them, or all.",
+    help="Compute device: auto, cpu, mps, cuda, cuda:N, a list of them, or all.",
 )
 @click.option("--data", metavar="PATH", help="Local path of the run's data.")
 @json_option

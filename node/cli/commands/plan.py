@@ -88,7 +88,7 @@ class Bandwidth(click.ParamType[float]):
 @click.option(
     "--device",
     metavar="DEVICE",
-    help="Compute device: auto, cpu, cuda, cuda:N, a list of them, or all.",
+    help="Compute device: auto, cpu, mps, cuda, cuda:N, a list of them, or all.",
 )
 @click.option("--data", metavar="PATH", help="Local path of the run's data.")
 @click.option(

@@ -24,7 +24,10 @@ _SETTINGS = {
         "run": ("FILE", "Start or join the run defined by this run file."),
         "private": ("", "When starting a run, require an invite to join it."),
         "name": ("NAME", "Name shown to peers instead of this node's ID, e.g. attic."),
-        "device": ("DEVICE", "Compute device: auto, cpu, cuda, cuda:N, a list of them, or all."),
+        "device": (
+            "DEVICE",
+            "Compute device: auto, cpu, mps, cuda, cuda:N, a list of them, or all.",
+        ),
         "http_listen": (
             "[IP:]PORT",
             "Serve metrics, health checks and the status page; IP defaults to loopback.",

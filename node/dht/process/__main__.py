@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import ctypes
 import logging
 import os
-import signal
 import socket
 import sys
 from pathlib import Path
@@ -43,15 +41,8 @@ async def _run(control: socket.socket, p2pd: Path, runtime_dir: Path) -> str:
     return "the daemon hung up" if daemon_gone in done else "p2pd is gone"
 
 
-def _die_with_parent() -> None:
-    """Ask the kernel to kill us when the thread that started us ends: no orphan, even after a SIGKILL."""
-    pr_set_pdeathsig = 1
-    ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGKILL)
-
-
 def main() -> int:
     """Parse the arguments and serve."""
-    _die_with_parent()
     parser = argparse.ArgumentParser(
         prog="murmura.node.dht.process", description="Started by the daemon."
     )

@@ -26,6 +26,7 @@ from murmura.swarm.hosting.channel import Channel, ChannelClosedError, Message
 from murmura.swarm.hosting.progress import advance, check_interrupt
 from murmura.swarm.learner.workers.group import Group
 from murmura.swarm.learner.workers.messages import Setup
+from murmura.swarm.system.tether import tethered_group
 
 COMMAND = (sys.executable, "-P", "-m", "murmura.swarm.learner.workers")
 STALLED_S = 60.0
@@ -189,7 +190,7 @@ def _spawn(device: str) -> _Process:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                process_group=0,  # Ctrl-C must not reach it before it ignores signals
+                process_group=tethered_group(),
             )
         except OSError as error:
             ours.close()

@@ -3,7 +3,8 @@ import platform
 import pytest
 import trio
 
-from murmura.node.host.heap import resident_bytes, trim_above
+from murmura.node.host.heap import trim_above
+from murmura.swarm.system.readings import resident_bytes
 
 
 @pytest.mark.trio

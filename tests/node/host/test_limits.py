@@ -13,14 +13,16 @@ import pytest
 from murmura.node.host.limits import (
     MemoryLimit,
     cap_library_threads,
+    processor,
+    raise_descriptor_limit,
+    usage,
+)
+from murmura.swarm.system.readings import (
     cores_busy,
     descriptors_open,
     family,
     on_battery,
     process_age_s,
-    processor,
-    raise_descriptor_limit,
-    usage,
 )
 
 MB = 1 << 20
@@ -91,12 +93,15 @@ def test_what_we_have_open_and_how_old_we_are_is_known() -> None:
     assert 0 < process_age_s() < 86400
 
 
-def test_time_that_other_machines_were_given_is_no_load_of_this_one(tmp_path: Path) -> None:
+def test_time_that_other_machines_were_given_is_no_load_of_this_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ticks = os.sysconf("SC_CLK_TCK")
     busy = [ticks, 2 * ticks, 3 * ticks, 50 * ticks, 60 * ticks, 4 * ticks, 5 * ticks, 700 * ticks]
     stat = tmp_path / "stat"
     stat.write_text(f"cpu  {' '.join(map(str, busy))} 0 0\ncpu0 1 1\n")
-    assert cores_busy(stat) == 15.0
+    monkeypatch.setattr("psutil.PROCFS_PATH", str(tmp_path))
+    assert cores_busy() == 15.0
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import ConfigError, PermissionRefusedError
-from murmura.node.host.paths import SOCKET_PATH_BYTES_MAX, Paths, make_private_dir
+from murmura.node.host.paths import Paths, make_private_dir
+from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 
 
 def mode_of(path: Path) -> int:

@@ -18,7 +18,8 @@ from murmura.node.demo.scenarios.collective.cluster import CollectiveCluster, vi
 from murmura.node.demo.screen import Screen
 from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes, until_all_train
 from murmura.node.demo.watching import Watch
-from murmura.node.host.limits import process_age_s, processor
+from murmura.node.host.limits import processor
+from murmura.swarm.system.readings import process_age_s
 
 PEERS: Final = 8
 STEPS: Final = 480

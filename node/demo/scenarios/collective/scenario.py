@@ -24,7 +24,8 @@ from murmura.node.demo.story import (
 )
 from murmura.node.demo.watching import Watch
 from murmura.node.errors import NodeError
-from murmura.node.host.limits import process_age_s, processor
+from murmura.node.host.limits import processor
+from murmura.swarm.system.readings import process_age_s
 
 REFERENCE: Final = "murmura.node.demo.scenarios.collective.reference_process"
 

@@ -17,9 +17,10 @@ from murmura.node.demo.screen import Screen
 from murmura.node.demo.story import NODE_FLAGS, join_late, kill_last, start_nodes, until_all_train
 from murmura.node.demo.watching import Watch
 from murmura.node.errors import NodeError
-from murmura.node.host.limits import process_age_s, processor
+from murmura.node.host.limits import processor
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
+from murmura.swarm.system.readings import process_age_s
 
 REFERENCE: Final = "murmura.node.demo.scenarios.moe.reference_process"
 

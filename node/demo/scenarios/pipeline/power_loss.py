@@ -20,10 +20,11 @@ from murmura.node.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, P
 from murmura.node.demo.screen import Screen
 from murmura.node.demo.story import NODE_FLAGS, START_STILL_S, start_nodes
 from murmura.node.demo.watching import Watch
-from murmura.node.host.limits import process_age_s, processor
+from murmura.node.host.limits import processor
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.pipeline.journal import read_journal
+from murmura.swarm.system.readings import process_age_s
 
 EVERY_STEPS_MAX: Final = 16
 """Steps between checkpoints; fewer in a short run."""

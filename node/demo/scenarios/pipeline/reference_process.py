@@ -5,7 +5,6 @@ Trains in one process, printing {"step", "loss"} as JSON lines, then the compari
 
 from __future__ import annotations
 
-import os
 import sys
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +21,7 @@ from murmura.swarm.data.sequences import TokenBatch
 from murmura.swarm.export.single_file import load_model, sample
 from murmura.swarm.pipeline.data import dataset_of
 from murmura.swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
+from murmura.swarm.system.calls import usable_cores
 
 _PROMPT: Final = b"def "
 _SAMPLE_BYTES: Final = 400
@@ -43,7 +43,7 @@ class WitnessedDataset(Dataset):
 
 def main(run_file: Path, model_file: Path) -> None:
     """Print progress and the comparison."""
-    torch.set_num_threads(len(os.sched_getaffinity(0)))
+    torch.set_num_threads(usable_cores())
     run = read_run_file(run_file)
     assert isinstance(run.data, TextSpec)
     dataset = dataset_of(read_run_text(run.data).data, run, WitnessedDataset)
