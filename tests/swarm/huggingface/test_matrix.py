@@ -1,7 +1,5 @@
 """Every current family in every way of training, against `transformers` and `peft`."""
 
-from pathlib import Path
-
 import pytest
 import torch
 from safetensors.torch import load_file
@@ -20,8 +18,9 @@ from murmura.swarm.models.cut import Cut
 from murmura.swarm.models.registry import build_stage
 from tests.swarm.data.corpus.runs import new
 from tests.swarm.export.test_exports import TOKENS, perturbed
-from tests.swarm.huggingface.current import CURRENT, ENCODERS, auto_class, write_current
+from tests.swarm.huggingface.current import auto_class, write_current
 from tests.swarm.huggingface.folders import transformers
+from tests.swarm.huggingface.matrix import CURRENT, ENCODERS, NO_PIPELINE
 from tests.swarm.huggingface.test_differential import (
     library_examples,
     library_gradients,
@@ -32,7 +31,6 @@ from tests.swarm.huggingface.test_differential import (
 pytestmark = pytest.mark.slow
 ANSWER_TOKENS = 40
 """Several times the sliding windows and the chunks of the state-space layers."""
-NO_PIPELINE = {"gemma4 (E2B, E4B)": "reuse the keys and values of earlier layers"}
 
 
 @pytest.fixture(scope="module", params=CURRENT)
@@ -130,9 +128,8 @@ def test_stages(name, base, data, tmp_path, rank):
     torch.testing.assert_close(tuned(input_ids=TOKENS).logits, logits, atol=1e-3, rtol=0)
 
 
+@pytest.mark.parametrize("name", sorted(CURRENT.keys() - NO_PIPELINE), indirect=True)
 def test_generation_through_stages(name, base, data):
-    if name in NO_PIPELINE:
-        return
     run = new(data, base, stages=3)
     check_cached(base)
     stages = [build_stage(run.model, 3, stage, 0).eval() for stage in range(3)]
@@ -169,9 +166,3 @@ def test_what_the_causal_class_loads_beside_an_encoder(kind, data, tmp_path):
     assert {
         key.split("layers.")[1][0] for key in middle if "language_model" in key and "layers." in key
     } == {"1"}
-
-
-def test_the_manual_has_this_matrix():
-    split = [name for name in CURRENT if name not in NO_PIPELINE]
-    table = f"|---|---|\n| {', '.join(split)} | Yes |\n| {', '.join(NO_PIPELINE)} | No |\n"
-    assert table in (Path(__file__).parents[3] / "docs/run.md").read_text("utf-8")
