@@ -1,4 +1,4 @@
-# Alerts that need an operator. tests/deploy checks the metric names.
+# Alerts that need an operator. `make test-deploy` makes each of them fire.
 groups:
   - name: murmura
     rules:
@@ -38,11 +38,11 @@ groups:
           summary: "stage {{ $labels.stage }} has no replica"
           action: "start a node; one that hosted the stage has its checkpoint"
       - alert: MurmuraLossIsNoNumber
-        expr: murmura_loss != murmura_loss
+        expr: murmura_diverged == 1 or murmura_loss != murmura_loss
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the loss of {{ $labels.instance }} is NaN"
+          summary: "training on {{ $labels.instance }} produces NaN or infinity"
           action: "export the model, and start a new run with a lower learning rate or a `clip_norm`"
       - alert: MurmuraExpertsMissing
         expr: murmura_moe_experts_alive < murmura_moe_experts

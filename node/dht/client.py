@@ -51,8 +51,8 @@ log = logging.getLogger(__name__)
 class DirectoryTimes:
     """Timeouts and intervals, in seconds."""
 
-    start_s: float = 30.0
-    """Process startup: 0.4 s on an idle machine, but six nodes may start at once on a small one."""
+    start_s: float = 120.0
+    """Process startup: 0.4 s on an idle machine. A slow one must not be killed at every attempt."""
     store_s: float = 10.0
     """A search and one request to each of 5 peers, dead ones (3 s each) among them."""
     look_up_s: float = 6.0

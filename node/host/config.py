@@ -97,7 +97,7 @@ class NodeConfig:
     train: bool = True
     """Offer to sample microbatches and drive them through the stages."""
     stage: Annotated[int, Range(0, 1023)] | None = None
-    """Host this stage and no other; unset lets the node choose where it is needed."""
+    """Join with this stage; unset chooses where it is needed. The run may move the node later."""
     generate: bool = True
     """Compute the hosted stage for members who generate text."""
     generate_cache_mb: Annotated[int, Range(1, 1 << 24)] = 1024

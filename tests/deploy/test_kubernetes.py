@@ -186,7 +186,7 @@ def test_a_hung_node_is_ended_within_minutes_and_a_slow_one_is_not(rendered: Any
     # A loop that is late for some seconds, as on a machine that swaps, is no reason.
     assert liveness["timeoutSeconds"] >= 10
     startup = container["startupProbe"]
-    assert startup["periodSeconds"] * startup["failureThreshold"] >= 120
+    assert startup["periodSeconds"] * startup["failureThreshold"] >= 3600, "a model may download"
 
 
 def test_the_invite_reaches_the_node_as_a_secret(rendered: Any) -> None:

@@ -113,6 +113,8 @@ def test_units_agree_with_the_daemon(unit: Path) -> None:
     assert _values(unit, "RestartPreventExitStatus") == [
         f"{exit_codes.LOST} {exit_codes.NO_PERMISSION} {exit_codes.CONFIG}"
     ]
+    (start_s,) = map(float, _values(unit, "TimeoutStartSec"))
+    assert start_s >= 3600, "a model from the Hub is downloaded before READY"
     (stop_s,) = map(float, _values(unit, "TimeoutStopSec"))
     assert stop_s >= NodeConfig().drain_s + SAVING_S
     (watchdog_s,) = map(float, _values(unit, "WatchdogSec"))

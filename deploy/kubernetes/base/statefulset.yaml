@@ -61,13 +61,14 @@ spec:
               containerPort: 4002
               protocol: TCP
           # Startup: the identity and sockets are up. Peers and torch come later.
+          # It takes seconds, unless the node first downloads its `model` from the Hub.
           startupProbe:
             httpGet:
               path: /startupz
               port: http
             periodSeconds: 5
             timeoutSeconds: 5
-            failureThreshold: 24
+            failureThreshold: 720
           # Liveness: the event loop responds and no computation hangs. A node that waits for peers is live.
           livenessProbe:
             httpGet:

@@ -62,7 +62,7 @@ _SETTINGS = {
     "Role": {
         "host": ("", "Host a stage of the model."),
         "train": ("", "Sample microbatches and send them through the stages."),
-        "stage": ("N", "Host only this stage."),
+        "stage": ("N", "Join with this stage; the run may move the node."),
         "generate": ("", "Let members generate text through the hosted stage."),
         "generate_cache_mb": ("MB", "Memory limit for the KV caches of generation requests."),
     },

@@ -33,6 +33,7 @@ def full_status(mode: str) -> dict[str, Any]:
     section: dict[str, Any] = {metric.key: 2 for metric in MODES[mode].metrics} | supervision
     section |= {"in_run": True, "step": 1, "steps": 2, "loss": 0.5, "held_out_loss": 0.5}
     section |= {"samples_per_second": 1.0, "peers": 3, "resting": False, "waiting_for": None}
+    section |= {"diverged": False}
     status["services"] = {
         mode: section,
         "checkpoints": {"count": 1, "age_seconds": 2.0, "size_bytes": 3} | supervision,
