@@ -221,7 +221,7 @@ class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     # --- on the compute thread ---
 
     def _main(self) -> None:
-        if self._nice:
+        if self._nice > os.getpriority(os.PRIO_PROCESS, 0):  # only root may raise a priority
             # Niceness is per thread on Linux, and torch's threads inherit it from this one.
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), self._nice)
         try:

@@ -228,3 +228,17 @@ def test_a_thread_that_cannot_start_refuses_everything_and_hangs_nobody(
 
     trio.run(main)
     assert "no such device" in caplog.text
+
+
+@pytest.mark.parametrize(("inherited", "wanted"), [(10, []), (5, []), (0, [5])])
+def test_the_thread_lowers_its_priority_but_never_raises_it(monkeypatch, inherited, wanted):
+    asked = []
+    monkeypatch.setattr("os.getpriority", lambda which, who: inherited)
+    monkeypatch.setattr("os.setpriority", lambda which, who, nice: asked.append(nice))
+
+    async def main():
+        async with ComputeThread("test", nice=5) as compute:
+            await compute.run(divmod, 1, 1)
+
+    trio.run(main)
+    assert asked == wanted
