@@ -4,28 +4,38 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 INSTALL := $(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt
-EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"] if name != "clients"), sep=",")
+EXTRAS ?= huggingface quantization documents
+ALL_EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproject.toml", "rb"))["project"]["optional-dependencies"] if name != "clients"), sep=",")
 # Tests in one file may share nodes, so each file stays with one worker.
 # One more worker than cores, because process tests spend much of their time waiting.
 JOBS ?= $(shell expr $$(nproc) + 1)
 PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --durations 10
 QUICK := smoke or not (process or slow)
 # Collecting every file would take each worker half a minute. The journeys are longest, so they start first.
-MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir journeys | sort)
+MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir journeys --exclude-dir live | sort)
+DEPLOY_CACHE ?= build/deploy
+# In reverse order, so that the longest, test_systemd.py, starts early.
+LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo docs reference lint test test-journeys test-install test-processes test-all soak format clean
+.PHONY: help install setup demo docs reference lint test test-journeys test-install test-processes test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
+
+# Not editable: a running node keeps its code during `git pull`, and a service cannot write bytecode.
+install: ## Install or upgrade Murmura in .venv for production, with only these EXTRAS.
+	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@rm -f $(STAMP)
+	$(INSTALL) ".[$$(echo $(EXTRAS) | tr ' ' ,)]"
 
 setup: $(STAMP) ## Create .venv with the versions in constraints.txt and the extras that install here.
 
 $(STAMP): pyproject.toml constraints.txt
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@echo "installing into $(VENV) (a few minutes the first time)" >&2
-	@extras=$$($(BIN)/python -c '$(EXTRAS)'); \
+	@extras=$$($(BIN)/python -c '$(ALL_EXTRAS)'); \
 	$(INSTALL) -e ".[$$extras]" 2>$(VENV)/all.log && exit; \
 	echo "not all extras can be installed here: trying them one by one" >&2; \
 	$(INSTALL) -e '.[dev]' || exit; \
@@ -66,10 +76,17 @@ test-processes: JOBS = $(shell nproc)
 test-processes: setup ## Every test that starts real processes, including the journeys.
 	$(PYTEST) -m "process and not soak"
 
+# Its network, mounts and processes exist only in these namespaces. The shell reaps orphans.
+test-deploy: JOBS = 2
+test-deploy: setup ## The units under systemd, the image, the manifests and the alerts. Needs root.
+	tests/deploy/live/prepare.sh $(DEPLOY_CACHE) $(BIN)/python
+	DEPLOY_CACHE=$(abspath $(DEPLOY_CACHE)) unshare --net --pid --mount-proc --kill-child \
+	  sh -c 'ip link set lo up && $(PYTEST) --no-loadscope-reorder $(LIVE); exit $$?'
+
 test-all: lint ## All of the above, every process test, simulator seed and injected bug.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
 	$(PYTEST) -m "not process and not soak"
-	$(MAKE) test-processes test-install
+	$(MAKE) test-processes test-install test-deploy
 
 soak: setup ## The longest process tests, then MINUTES (30) of nodes joining and leaving.
 	$(BIN)/python -m pytest -q -m "process or soak" tests/processes tests/swarm tests/moe

@@ -1,0 +1,63 @@
+"""What prepare.sh has downloaded, and running and waiting."""
+
+import os
+import shutil
+import subprocess
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.node.processes import REPOSITORY
+
+CACHE = Path(os.environ["DEPLOY_CACHE"])
+TOOLS = CACHE / "tools" / "bin"
+DEPLOY = REPOSITORY / "deploy"
+TIMEOUT_S = 1800.0
+"""For one step, which may be emulated. Only a hang reaches it."""
+
+
+def attempt(*command, **options):
+    return subprocess.run(
+        list(map(str, command)), capture_output=True, text=True, timeout=TIMEOUT_S, check=False, **options
+    )  # fmt: skip
+
+
+def run(*command, **options):
+    """Run a command that must succeed, and return its standard output."""
+    done = attempt(*command, **options)
+    assert done.returncode == 0, f"{command}\n{done.stdout[-4000:]}\n{done.stderr[-4000:]}"
+    return done.stdout
+
+
+def until(condition, every_s=0.5):
+    """Return the first true result of `condition`."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not (result := condition()):
+        assert time.monotonic() < deadline_s, "the condition never held"
+        time.sleep(every_s)
+    return result
+
+
+@contextmanager
+def background(log, *command):
+    with log.open("ab") as output:
+        process = subprocess.Popen(
+            list(map(str, command)), stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        )
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+def copy_checkout(destination):
+    """Copy the working tree, without the files that git ignores."""
+    listed = run(
+        "git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", cwd=REPOSITORY
+    )
+    for name in filter(None, listed.split("\0")):
+        if os.path.lexists(REPOSITORY / name):
+            (destination / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(REPOSITORY / name, destination / name, follow_symlinks=False)
+    return destination
