@@ -15,12 +15,13 @@ from murmura.swarm.collective.info import INFO as COLLECTIVE
 from murmura.swarm.gossip.info import INFO as GOSSIP
 from murmura.swarm.mode_info import ModeInfo
 from murmura.swarm.pipeline.info import INFO as PIPELINE
+from murmura.swarm.routed.info import INFO as ROUTED
 
 if TYPE_CHECKING:
     from murmura.swarm.mode import Mode, RunContext
 
 MODES: Final[dict[str, ModeInfo]] = {
-    info.name: info for info in (PIPELINE, GOSSIP, COLLECTIVE, MOE)
+    info.name: info for info in (PIPELINE, GOSSIP, COLLECTIVE, MOE, ROUTED)
 }
 
 

@@ -24,6 +24,7 @@ from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.files.giving import GivenFiles
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.state.best import BestStore
 from murmura.swarm.state.part import Part
@@ -157,6 +158,12 @@ class RunContext:
     """Waits until the run is reported finished, so that a node without data can fetch the model."""
     feed: Feed | None = None
     """Supplies the rows of a sharded corpus to a node that trains."""
+    name: str = ""
+    """The machine's display name, if it has one."""
+    excludes: Callable[[PeerID], bool] = lambda peer: False
+    """Whether a peer is banned, or is not on the run's allowlist."""
+    files: GivenFiles = field(default_factory=GivenFiles)
+    """The files that this node serves to members by hash."""
 
     @property
     def me(self) -> PeerID:
@@ -264,6 +271,19 @@ class RemembersJudges(Protocol):
     """A `Judging` mode that also knows the judges that are absent."""
 
     def is_judge(self, peer: PeerID) -> bool: ...
+
+
+@runtime_checkable
+class Publishing(Protocol):
+    """Additional interface of modes in which a member can take back what it has contributed."""
+
+    async def set_published(self, *, published: bool) -> int:
+        """Withdraw or publish, and return how many members confirm. Raises NotReadyError, OSError."""
+        ...
+
+
+class NotReadyError(Exception):
+    """The mode cannot do that yet. The message gives the reason."""
 
 
 class ExportRefusedError(Exception):

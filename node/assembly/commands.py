@@ -14,8 +14,9 @@ from murmura.node.assembly.generating import generation_commands
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.recording import history_of
 from murmura.node.assembly.status import SCHEMA_VERSION, build_status
+from murmura.node.assembly.training import TrainingService
 from murmura.node.control.server import Handler, Params
-from murmura.node.errors import ControlError
+from murmura.node.errors import ControlError, file_error
 from murmura.node.host.clock import unix_s
 from murmura.node.host.logs import utc_text
 from murmura.node.run.join_command import join_command
@@ -25,6 +26,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.huggingface.folder import is_gguf
+from murmura.swarm.mode import NotReadyError
 
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0
@@ -47,6 +49,7 @@ def command_table(node: Node) -> dict[str, Handler]:
         "pause": commands.pause,
         "resume": commands.resume,
         "export": commands.export,
+        "publish": commands.publish,
         "bans": commands.bans,
         "ban": commands.ban,
         "pardon": commands.pardon,
@@ -178,6 +181,26 @@ class _Commands:
             "not-now",
             "this node has no model to export yet",
             "it has one once `murmura status` says serving; if it is paused, use `murmura resume`",
+        )
+
+    async def publish(self, params: Params) -> dict[str, Any]:
+        """Publish or withdraw this node's expert."""
+        if not isinstance(published := params.get("published"), bool):
+            raise ControlError("bad-params", "published must be true or false")
+        for member in self._node.services.members:
+            service = member.service
+            if isinstance(service, TrainingService) and (mode := service.publishing()):
+                try:
+                    copies = await mode.set_published(published=published)
+                except NotReadyError as error:
+                    raise ControlError("not-now", str(error), "see `murmura status`") from error
+                except OSError as error:
+                    raise file_error(error, "cannot store the change") from error
+                return {"schema_version": SCHEMA_VERSION, "published": published, "copies": copies}
+        raise ControlError(
+            "not-now",
+            "this node is not taking part in a run of routed experts",
+            "if it is paused, use `murmura resume`",
         )
 
     async def bans(self, params: Params) -> dict[str, Any]:

@@ -57,6 +57,7 @@ from murmura.swarm.mode import (
     Judging,
     Mode,
     Progress,
+    Publishing,
     RemembersJudges,
     RunContext,
     StageMissingError,
@@ -154,6 +155,9 @@ def context_of(node: Node, run: RunSpec | None = None) -> RunContext:
         is_relayed=node.is_relayed,
         members_known=len(set(map(check_address, node.membership.remembered)) - {node.peer_id}),
         contributions=node.ledger,
+        name=node.config.name,
+        excludes=lambda peer: node.banning.is_banned(peer) or node.allowlist.refuses(peer),
+        files=node.given,
     )
 
 
@@ -315,6 +319,9 @@ class TrainingService:
 
     def generation(self) -> GenerationClient | None:
         return self._mode.generation() if isinstance(self._mode, Generating) else None
+
+    def publishing(self) -> Publishing | None:
+        return self._mode if isinstance(self._mode, Publishing) else None
 
     def activities(self) -> list[Activity]:
         threads = self._resources.threads if self._resources is not None else ()

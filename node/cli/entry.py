@@ -30,7 +30,7 @@ _GROUPS: Final = {
         "status": "Show the status of the local node or a remote one.",
         "top": "Monitor several nodes in one table; needs no local node.",
         "peers": "List connected peers.",
-        "experts": "List the experts of a mixture-of-experts run and their load.",
+        "experts": "List, score or withdraw the run's experts.",
         "id": "Print this node's peer ID and addresses.",
     },
     "Use the model": {

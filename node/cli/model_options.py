@@ -30,11 +30,18 @@ seed_option = click.option(
     help="Random seed, for reproducible output.",
 )
 
+expert_option = click.option(
+    "--expert",
+    default="",
+    metavar="NAME",
+    help="In a run of routed experts: use this one, or `base`, instead of routing.",
+)
+
 
 def model_options(function: F) -> F:
     """Add the arguments of `load_source`."""
     model = click.argument("model", required=False, type=click.Path(path_type=Path))
-    return model(compute_options(node_options(function)))
+    return model(expert_option(compute_options(node_options(function))))
 
 
 def compute_options(function: F) -> F:
@@ -67,6 +74,7 @@ def load_settings(node: ChosenNode, **flags: str | int | None) -> Effective:
 def load_source(
     *,
     model: Path | None,
+    expert: str,
     device: str | None,
     threads: int | None,
     trust_chat_template: bool,
@@ -86,8 +94,9 @@ def load_source(
         snapshot,
         device=settings.config.device,
         trust_template=trust_chat_template,
+        expert=expert,
     )
-    click.echo(f"{shown(source.name)}: {source.description}", err=True)
+    click.echo(f"{shown(source.name)}: {shown(source.description)}", err=True)
     if source.model.render is None:
         click.echo("There is no chat format, so the model continues messages as text.", err=True)
     if source.has_unused_template and source.model.render is None:

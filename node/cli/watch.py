@@ -275,6 +275,14 @@ def _averaged(row: Mapping[str, Any]) -> str:
     return "; ".join(facts)
 
 
+def _library(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
+    if "experts" not in section:
+        return Text("no expert yet")
+    own, copies = section["own_expert"], counted(section["copies"], "connected member")
+    yours = f"yours: {own}, confirmed by {copies}" if own else "yours: not published"
+    return Group(Text(f"{counted(section['experts'], 'expert')} stored"), Text(yours))
+
+
 def _no_map(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
     rows: Iterator[str] = status_lines(dict(report), everything=True)
     return Group(*[Text(line) for line in rows])
@@ -285,6 +293,7 @@ _MAPS: Final[dict[str | None, Draw]] = {
     "gossip": _neighbours,
     "collective": _averaging,
     "moe": _experts,
+    "routed": _library,
 }
 
 

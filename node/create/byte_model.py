@@ -197,6 +197,7 @@ _MODES: Final = {
     "collective": "each node trains a full copy of the model and periodically averages with its peers",
     "gossip": "each node trains a full copy of the model and averages with its neighbours",
     "pipeline": "the model is split into stages, and each node hosts one",
+    "routed": "each node trains an adapter on its own data, and a router picks one per prompt",
 }
 
 

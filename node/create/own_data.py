@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+EXPERT_RANK: Final = 16
 _USUAL_MEMBERS: Final = 3
 _MOMENTUM: Final = 0.8
 """For a large group that trains from scratch. Measured only with three members."""
@@ -21,15 +23,33 @@ _LOCAL_STEPS_MAX: Final = 30
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnData:
-    """The options of `murmura new --own-data`."""
+    """The options of `murmura new --own-data` and `--experts`."""
 
     mode: str = "collective"
     members: int = 0
     """Training waits for this many; 0 if unknown."""
     fedprox: float = 0.0
 
+    def advice(self, *, pretrained: bool) -> Iterator[str]:
+        """Yield what the founder should know about this way of training together."""
+        if self.mode == "routed":
+            yield (
+                "Experts suit members with different subjects. On alike data, averaging is better:"
+                " `murmura new PATH --own-data`"
+            )
+            return
+        if not self.members:
+            yield "Training starts at once (`murmura new PATH --own-data --members N` waits for others)"
+        if pretrained:
+            yield (
+                "Averaging suits members with alike data. If their subjects differ, or they are not"
+                " online together, prefer `murmura new PATH --model MODEL --experts`"
+            )
+
     def mode_table(self, steps: int, seconds: float, codec: str, *, pretrained: bool) -> str:
         """Return the mode's table for a run that takes about this long."""
+        if self.mode == "routed":
+            return "[routed]\nexperts_max = 64      # the most that a node stores\n"
         local_steps = min(_LOCAL_STEPS_MAX, max(_LOCAL_STEPS_MIN, steps // _ROUNDS))
         step_s, members = seconds / steps, max(1, self.members)
         if self.mode == "gossip":

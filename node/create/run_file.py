@@ -148,8 +148,8 @@ def create_run_file(pattern: str, choices: Choices, say: Callable[[str], None]) 
         raise ConfigError(f"the model's chat format does not fit in a run of {RUN_BYTES_MAX} bytes")
     passes = run.training.steps * run.training.batch / found.data.training_sequences
     passes = min(passes, table.get("passes_max", passes))
-    if choices.own and not choices.own.members:
-        say("Training starts at once (`murmura new PATH --own-data --members N` waits for others)")
+    for line in choices.own.advice(pretrained=has_weights) if choices.own else ():
+        say(line)
     if choices.teach or (has_weights and found.data.chat is not None):
         say(_GOALS[found.teach].format(how="chosen" if choices.teach else "assumed"))
     say(describe_passes(passes))

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import gc
 import math
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.evaluation import models
 from murmura.node.evaluation.rows import Rows, file_rows, run_rows
-from murmura.node.evaluation.scoring import Results, Selection, measure, select
+from murmura.node.evaluation.scoring import Results, Selection, measure, measure_routed, select
 from murmura.node.host.paths import Paths
 from murmura.node.run.last_run import last_data_of
 from murmura.node.run.model import open_model
-from murmura.node.serving.source import is_from_run
+from murmura.node.serving.source import is_from_run, library_at
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
 from murmura.swarm.answers.matching import final_part
@@ -26,6 +28,8 @@ from murmura.swarm.data.errors import DataError
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.huggingface.text_model import TokenTextModel
 from murmura.swarm.learner.preview import last_question
+from murmura.swarm.routing.expert import BASE
+from murmura.swarm.routing.library import Library
 
 _LOSS_MAX: Final = 700.0
 """The perplexity of a higher loss is not a finite float."""
@@ -43,6 +47,7 @@ class Request:
     before: bool
     device: str
     trust_template: bool
+    expert: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +59,10 @@ class Display:
 
 def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> dict[str, Any]:
     """Return what `murmura eval --json` prints. Raises NodeError, DataError, DeviceError, OSError."""
-    device, model = find_device(request.device), open_model(export)
+    device = find_device(request.device)
+    if library := library_at(export, paths, request.device, request.expert):
+        export /= BASE.name
+    model = library.model if library else open_model(export)
     run = models.run_of(export, paths)
     if isinstance(model, TokenTextModel):
         trusted = request.trust_template or not is_from_run(export, paths)
@@ -72,25 +80,28 @@ def evaluate(export: Path, paths: Paths, request: Request, display: Display) -> 
     if not chosen:
         raise ConfigError("the data has neither text nor an answer to compare")
 
-    def results(label: str, model: models.Model) -> dict[str, Results]:
+    def results(label: str, model: models.Model, library: Library | None) -> dict[str, Results]:
         model.module.to(device)
         with display.progress(label, sum(map(len, chosen.values()))) as advance:
-            return {
-                name: measure(model, part, request.batch, advance) for name, part in chosen.items()
-            }
+            score = partial(measure_routed, library) if library else partial(measure, model)
+            return {name: score(part, request.batch, advance) for name, part in chosen.items()}
 
     base = models.base_of(export, model, run) if request.before else None
-    after, before = results("evaluating after tuning" if base else "evaluating", model), None
+    label, before = "evaluating after tuning" if base else "evaluating", None
+    after = results(label, model, library)
     questions = {
         q.start: _question_text(model, q) for part in chosen.values() for q in part.questions
     }
-    about = {"run": model.run or None, "step": model.step if model.run else None}
+    about: dict[str, Any] = {"run": model.run or None, "step": model.step if model.run else None}
+    if library:
+        routed = Counter(name for part in after.values() for name in part.experts)
+        about |= {"step": None, "experts": dict(routed.most_common())}
     unit = "token" if isinstance(model, TokenTextModel) else "byte"
     if base is not None:
         stops = tuple(model.language_model().stops)
-        del model  # so that one model at a time is in memory
+        del model, library  # so that one model at a time is in memory
         gc.collect()
-        before = results("evaluating before tuning", models.open_base(base, stops))
+        before = results("evaluating before tuning", models.open_base(base, stops), None)
     elif request.before and model.run and isinstance(model, TokenTextModel):
         display.say(
             "This node has no model from before tuning; `murmura eval MODEL DATA` scores any"
@@ -154,8 +165,9 @@ def _report(
                     "question": questions[question.start],
                     "expected": final_part(question.expected),
                     **dict(_judged(question, tuned, untuned)),
+                    **({"expert": tuned.experts[index]} if tuned.experts else {}),
                 }
-                for question in part.questions
+                for index, question in enumerate(part.questions)
             ]
             report["rows"] += answered
             report["answers"][name] = {

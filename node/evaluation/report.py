@@ -40,6 +40,8 @@ def report_lines(result: Mapping[str, Any]) -> Iterator[str]:
     for row in table:
         cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True) if width)
         yield "   ".join(cells).rstrip()
+    if experts := result.get("experts"):
+        yield "Rows by expert: " + ", ".join(f"{shown(name)} {n:,}" for name, n in experts.items())
     if result["text"]:
         yield f"Losses are in nats per {result['loss_unit']}."
     if _are_long(result["rows"]):
@@ -56,9 +58,8 @@ def _missed(rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     for row in rows[:_MISSED_MAX]:
         source = f": {shown(row['source'])}" if row["source"] else ""
         yield f"Missed {LABELS[row['split']]} row{source}"
-        yield from (
-            f"  {key:<9} {one_line(row[key])}" for key in ("question", "expected", "answer")
-        )
+        keys = (key for key in ("question", "expected", "answer", "expert") if key in row)
+        yield from (f"  {key:<9} {one_line(row[key])}" for key in keys)
     if more := len(rows[_MISSED_MAX:]):
         yield f"and {counted(more, 'more ' + LABELS[rows[0]['split']] + ' row')}; --json has all"
     if rows:

@@ -17,6 +17,7 @@ from murmura.swarm.answers.questions import Question, conversations, questions_i
 from murmura.swarm.data.corpus.split import Sequences
 from murmura.swarm.hosting.device import device_of
 from murmura.swarm.huggingface.text_model import TokenTextModel
+from murmura.swarm.routing.library import Library
 
 _IGNORED: Final = -100
 _TEXT_BATCH_TOKENS: Final = 1024
@@ -45,6 +46,8 @@ class Results:
     """By `Question.start`."""
     nats: float = 0.0
     tokens: int = 0
+    experts: tuple[str, ...] = ()
+    """The router's choice for each question, and then for each passage."""
 
 
 def select(rows: Rows, split: Sequences, model: Model, *, limit: int, tokens_max: int) -> Selection:
@@ -82,6 +85,30 @@ def measure(model: Model, chosen: Selection, batch: int, advance: Callable[[int]
             tokens += sum(token >= 0 for window in windows for token in window[1:])
         advance(len(passages))
     return Results(answers, nats, tokens)
+
+
+def measure_routed(
+    library: Library, chosen: Selection, batch: int, advance: Callable[[int], None]
+) -> Results:
+    """Like `measure`, with the router's expert for each row.
+
+    The router reads the start of a passage, which lowers its total loss by at most 1.4 nats: the
+    logarithm of the number of candidates.
+    """
+    asked = [(library.choose_for_question(question), question) for question in chosen.questions]
+    read = [(library.choose_for_passage(text), text) for text in chosen.texts]
+    experts, parts = [expert for expert, _ in (*asked, *read)], []
+    for expert in dict.fromkeys(experts):
+        questions = [question for each, question in asked if each is expert]
+        own = replace(chosen, questions=questions, texts=[t for each, t in read if each is expert])
+        with library.using(expert):
+            parts.append(measure(library.model, own, batch, advance))
+    return Results(
+        {start: answer for part in parts for start, answer in part.answers.items()},
+        sum(part.nats for part in parts),
+        sum(part.tokens for part in parts),
+        tuple(expert.name for expert in experts),
+    )
 
 
 def _text_batches(texts: Sequence[list[int]], rows: int) -> Iterator[Sequence[list[int]]]:

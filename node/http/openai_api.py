@@ -133,19 +133,24 @@ def _model_routes(app: QuartTrio, model: LanguageModel, name: str) -> None:
         "max_model_len": model.context,
     }
 
+    async def cards() -> dict[str, dict[str, Any]]:
+        experts = await trio.to_thread.run_sync(model.experts.names) if model.experts else ()
+        return {each: card | {"id": each} for each in (name, *experts)}
+
     @app.get("/healthz")
     async def health() -> dict[str, str]:
         return {"status": "ok"}
 
     @app.get("/v1/models")
     async def models() -> dict[str, Any]:
-        return {"object": "list", "data": [card]}
+        return {"object": "list", "data": list((await cards()).values())}
 
     @app.get("/v1/models/<path:wanted>")
     async def one_model(wanted: str) -> dict[str, Any]:
-        if wanted != name:
-            raise _ApiError(404, f"the only model here is {name!r}", "model_not_found", "model")
-        return card
+        if wanted not in (known := await cards()):
+            message = f"the only model here is {' or '.join(map(repr, known))}"
+            raise _ApiError(404, message, "model_not_found", "model")
+        return known[wanted]
 
 
 async def _complete(

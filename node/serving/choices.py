@@ -33,6 +33,7 @@ class Choice(Protocol):
 
 def choices_of(request: Request, model: LanguageModel) -> list[Choice]:
     """Tokenize, and return `n` choices per prompt. Raises RequestError."""
+    model = model.routed(request.messages, request.model)
     choices = (_chat_choices if request.messages else _text_choices)(request, model)
     if request.logprobs is not None:
         completions = [choice.completion for choice in choices]

@@ -26,6 +26,8 @@ class Conversation:
         """Removed to make room for the last answer."""
         self.step: int | None = None
         """The training step of the last answer's weights."""
+        self.expert: str | None = None
+        """The expert that gave the last answer, if the model has several."""
 
     def clear(self) -> None:
         self._turns = []
@@ -45,6 +47,7 @@ class Conversation:
                 break
             del turns[:2]
         limit = self._max_tokens and max(1, min(self._max_tokens, room))
+        model = model.routed(turns)
         parser, answer, reasoning = ReplyParser(text), "", ""
         with closing(Completion(model, prompt, self._sampling, max_tokens=limit)) as completion:
             for piece in completion:
@@ -55,6 +58,6 @@ class Conversation:
                 ends = reasoning and not answer and (delta.content or final)
                 answer += delta.content
                 yield opening + delta.reasoning + (AFTER_REASONING if ends else "") + delta.content
-        self.step = completion.step
+        self.step, self.expert = completion.step, completion.expert
         self.dropped_turns = (len(self._turns) + 1 - len(turns)) // 2
         self._turns = [*turns, Message("assistant", answer, reasoning=reasoning)]

@@ -83,6 +83,8 @@ class Request:
     """Those that the model may call."""
     logprobs: int | None = None
     """The number of alternatives to report with each token's log probability."""
+    model: str = ""
+    """It selects an expert, if it is the name of one."""
 
     def __post_init__(self) -> None:
         if self.options.limit == 0 and not self.echoes:
@@ -102,7 +104,9 @@ def chat_request(body: dict[str, Any]) -> Request:
         raise SchemaError("messages", "must be a list of at least one message")
     scoring = _decode_known(_ChatScoring, body)
     logprobs = scoring.top_logprobs if scoring.logprobs else None
-    return Request(_options(body), messages=messages, tools=_tools(body), logprobs=logprobs)
+    return Request(
+        _options(body), messages=messages, tools=_tools(body), logprobs=logprobs, model=_model(body)
+    )
 
 
 def text_request(body: dict[str, Any]) -> Request:
@@ -116,7 +120,11 @@ def text_request(body: dict[str, Any]) -> Request:
         raise SchemaError("tools", "can be offered only to /v1/chat/completions")
     top = body.get("logprobs")
     logprobs = None if top is None or top is False else decode(cast("Any", _Top), top, "logprobs")
-    return Request(options, prompts=prompts, logprobs=logprobs)
+    return Request(options, prompts=prompts, logprobs=logprobs, model=_model(body))
+
+
+def _model(body: dict[str, Any]) -> str:
+    return name if isinstance(name := body.get("model"), str) else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,7 +74,11 @@ class Reply:
         logprobs: Logprobs | None,
         reason: str | None,
     ) -> dict[str, Any]:
-        content = {key: message} if self._is_chat else {"text": message.get("content", "")}
+        content: dict[str, Any] = (
+            {key: message} if self._is_chat else {"text": message.get("content", "")}
+        )
+        if expert := self._completions[index].expert:
+            content["expert"] = expert
         return {"index": index, **content, "logprobs": logprobs, "finish_reason": reason}
 
     def _usage(self) -> dict[str, int]:

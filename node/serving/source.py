@@ -18,25 +18,29 @@ from murmura.node.host.paths import Paths
 from murmura.node.run.model import open_model
 from murmura.node.run.snapshot import snapshot_path
 from murmura.node.serving.stages import Stages, open_stages
+from murmura.node.stored.experts import StoredExperts
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.data.examples.example import Message
 from murmura.swarm.hosting.device import find_device
 from murmura.swarm.hosting.errors import DeviceError
 from murmura.swarm.huggingface.chat import format_of, has_template
-from murmura.swarm.huggingface.folder import ABOUT
+from murmura.swarm.huggingface.folder import ABOUT, is_library
 from murmura.swarm.huggingface.language_model import language_model, template_renderer
 from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.inference.byte_model import byte_model
 from murmura.swarm.inference.model import (
     LanguageModel,
     Renderer,
+    RequestError,
     ScoringSession,
     Session,
     SlidingSession,
 )
 from murmura.swarm.inference.replies import call_syntax, for_replies
 from murmura.swarm.inference.text_model import TextModel
+from murmura.swarm.routing.files import open_library
+from murmura.swarm.routing.library import Library
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,15 +64,19 @@ def open_source(
     *,
     device: str,
     trust_template: bool,
+    expert: str = "",
 ) -> Source:
     """Open an export, or without a path this node's run. Raises NodeError.
 
     Args:
       export: writes the run's current model.
       trust_template: execute the chat template even if it came from a run.
+      expert: answers all prompts, in place of the router's choice.
     """
     with explained_errors("load", NodeError("there is not enough memory to load the model")):
-        if path is not None:
+        if (library := library_at(path, paths, device, expert)) is not None:
+            source = _from_library(library)
+        elif path is not None:
             source = _from_export(path, device)
             trust_template |= not is_from_run(path, paths)
         elif (stages := open_stages(paths)) is not None:
@@ -78,6 +86,24 @@ def open_source(
                 export(snapshot)
                 return _with_template(_from_export(snapshot, device), trust_template)
         return _with_template(source, trust_template)
+
+
+def library_at(path: Path | None, paths: Paths, device: str, expert: str) -> Library | None:
+    """Open exported experts, or without a path this node's. Return None for any other model."""
+    if path is not None and is_library(path):
+        library = open_library(path)
+        library.model.module.to(find_device(device))
+    elif path is None and (stored := StoredExperts.of(paths)) is not None:
+        library = stored.library(device)
+    elif expert:
+        raise ConfigError("this model has no experts to choose from", "see `murmura help experts`")
+    else:
+        return None
+    try:
+        library.pin(expert)
+    except RequestError as error:
+        raise ConfigError(str(error)) from error
+    return library
 
 
 def is_from_run(path: Path, paths: Paths) -> bool:
@@ -136,6 +162,11 @@ def _from_export(path: Path, device: str) -> Source:
         "local weights" if step is None else f"the weights of step {step:,}",
         *(() if isinstance(opened, TextModel) else (opened.folder, opened.adapters)),
     )
+
+
+def _from_library(library: Library) -> Source:
+    model, description = library.model, f"routes among {', '.join(library.names())}"
+    return Source(library.language_model(), model.run, description, model.folder, model.adapters)
 
 
 def _from_stages(stages: Stages) -> Source:

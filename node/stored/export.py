@@ -17,6 +17,7 @@ from murmura.node.history.contributions import read_ledger
 from murmura.node.history.model_card import write_credits
 from murmura.node.host.paths import Paths
 from murmura.node.run.last_run import last_run_of
+from murmura.node.stored.experts import StoredExperts
 from murmura.node.stored.runs import StoredRun, amendments_of, stored_runs
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import ValidationHistory
@@ -30,6 +31,10 @@ def export_current(
     path: Path, paths: Paths, options: Mapping[str, Any], also: Sequence[Path] = ()
 ) -> dict[str, Any]:
     """Ask the running node, or read a stopped one's checkpoints."""
+    if (experts := StoredExperts.of(paths)) is not None:
+        from murmura.node.stored.library import Selection, export_experts  # loads torch
+
+        return export_experts(path, experts, Selection(), ExportOptions.of(options))
     try:
         with open_control(paths) as client:
             request = {"path": str(path.absolute()), **options}

@@ -51,7 +51,7 @@ class _Common:
     name: Annotated[str, Size(1, 64)]
     """The run's display name."""
     mode: Annotated[str, Size(1, 32)] = DEFAULT_MODE
-    """`collective`, `pipeline`, `gossip` or `moe`, configured in the table of the same name."""
+    """`collective`, `pipeline`, `gossip`, `moe` or `routed`, configured in the table of that name."""
     seed: Natural = 0
     """Determines the initial weights and the samples in each batch."""
     data: DataSpec

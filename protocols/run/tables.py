@@ -45,6 +45,7 @@ TABLES: Final = Tables(
         "gossip": "murmura.protocols.gossip.settings:GossipSpec",
         "collective": "murmura.protocols.collective.settings:CollectiveSpec",
         "moe": "murmura.protocols.moe.settings:MoeSpec",
+        "routed": "murmura.protocols.routed.settings:RoutedSpec",
     }
 )
 

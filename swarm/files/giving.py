@@ -48,6 +48,9 @@ class GivenFiles:
             self._files[sha256] = _Given(path, manifest)
         return manifest is not None
 
+    def withdraw(self, sha256: str) -> None:
+        self._files.pop(sha256, None)
+
     def offer_sparse(self, path: Path, manifest: Manifest) -> None:
         """Serve whichever chunks of a file are present at request time."""
         self._files[manifest.part] = _Given(path, manifest, is_sparse=True)

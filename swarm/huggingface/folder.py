@@ -17,6 +17,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, digest_of, list_untrusted
 from murmura.swarm.data.errors import DataError
 
+EXPERTS_INDEX: Final = "experts.json"
 ABOUT: Final = "murmura.json"
 """In an export: the run that the model comes from."""
 CONFIG: Final = "config.json"
@@ -55,6 +56,11 @@ _CONFIG_BYTES_MAX: Final = 1 << 20
 _LIST_BYTES_MAX: Final = 16 << 20
 """For files that list thousands of added tokens or tensors."""
 _READ_BYTES: Final = 1 << 20
+
+
+def is_library(path: Path) -> bool:
+    """Tell whether a path is an export with several experts; see `swarm.routing.files`."""
+    return (path / EXPERTS_INDEX).is_file()
 
 
 def is_gguf(path: Path) -> bool:

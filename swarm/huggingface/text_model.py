@@ -13,7 +13,7 @@ from murmura.protocols.run import TurnsSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, load_adapters, merged
+from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, add_adapters, load_adapters, merged
 from murmura.swarm.huggingface.codec import TokenCodec
 from murmura.swarm.huggingface.folder import (
     ABOUT,
@@ -21,6 +21,7 @@ from murmura.swarm.huggingface.folder import (
     end_tokens,
     files_in,
     has_weights,
+    is_library,
     read_json,
 )
 from murmura.swarm.huggingface.language_model import (
@@ -116,8 +117,14 @@ class TokenTextModel:
         )
 
 
-def open_folder(folder: Path) -> TokenTextModel:
-    """Load a directory written by `murmura export`, `save_pretrained` or `peft`. Raises DataError."""
+def open_folder(folder: Path, *, merge: bool = True) -> TokenTextModel:
+    """Load a directory written by `murmura export`, `save_pretrained` or `peft`. Raises DataError.
+
+    Args:
+      merge: False leaves the model with empty adapters of the same shape, for the caller to fill.
+    """
+    if is_library(folder):
+        raise DataError(f"{folder} has several experts: name one, such as {folder / 'base'}")
     about = read_json(folder / ABOUT) if (folder / ABOUT).is_file() else {}
     step = about.get("step")
     try:
@@ -132,7 +139,7 @@ def open_folder(folder: Path) -> TokenTextModel:
         if (bits := about.get("base_bits")) in (4, 8):
             for name, weight in network.named_parameters():
                 weight.data = as_frozen(network, name, weight.data, bits)
-        module = CausalLm(merged(network, lora, adapters))
+        module = CausalLm(merged(network, lora, adapters) if merge else add_adapters(network, lora))
     else:
         module = _load(base)
     model = writer_of(

@@ -75,6 +75,8 @@ class Completion:
         """Set with the last piece."""
         self.step: int | None = None
         """See `Session.step`."""
+        self.expert: str | None = None
+        """The expert that answers, if the model has several. Set with the first token."""
         default = room if model.render else min(room, PLAIN_TOKENS)
         self.limit = default if max_tokens is None else max_tokens
         self._top, self._scores_prompt = logprobs, scores_prompt
@@ -98,7 +100,7 @@ class Completion:
         piece, ended = "", False
         with closing(model.open_session()) as session:
             logits = yield from self._read_prompt(session)
-            self.step = session.step
+            self.step, self.expert = session.step, getattr(session, "expert", None)
             while self.limit:
                 token = sampler(sequence, logits)
                 sequence.append(token)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Protocol, TypeAlias
 
 from torch import Tensor
@@ -47,6 +48,15 @@ class ScoringSession(Session, Protocol):
 
     def feed_each(self, tokens: Sequence[int]) -> Tensor:
         """Append tokens and return the logits after each of them, (len(tokens), vocabulary)."""
+
+
+class Experts(Protocol):
+    """A model's routed experts. Their sessions have the chosen one's name as `expert`."""
+
+    def names(self) -> Sequence[str]: ...
+
+    def open_session(self, questions: Sequence[str] = (), name: str = "") -> Session:
+        """Open a session for a text, for a conversation with these user messages, or by name."""
 
 
 class Decoder(Protocol):
@@ -99,6 +109,15 @@ class LanguageModel:
     """None if tools cannot be offered."""
     has_logprobs: bool = True
     """False if sessions return only the logits of the likeliest tokens."""
+    experts: Experts | None = None
+
+    def routed(self, messages: Sequence[Message] = (), name: str = "") -> LanguageModel:
+        """Return the model for one request. A name that is no expert's is ignored."""
+        if (experts := self.experts) is None:
+            return self
+        questions = [m.content for m in messages if m.role == "user"] if self.render else []
+        name = name if name and name in experts.names() else ""
+        return replace(self, open_session=partial(experts.open_session, questions, name))
 
 
 class SlidingSession:

@@ -49,7 +49,7 @@ def personalize(
     Args:
       folder: the run's directory, which has the member's validation split.
     """
-    task = _open_task(run, folder)
+    task = open_validation_task(run, folder)
     quota, batch = task.quota, run.training.batch
     assert quota is not None
     batches = task.batches(0, salt=b"")
@@ -78,8 +78,8 @@ def personalize(
     return Personal(spool.SpooledTensors(views(parameters)), initial.loss, best)
 
 
-def _open_task(run: RunSpec, folder: Path) -> TextTask:
-    """Early stopping needs a steadier loss than the run's short evaluations give."""
+def open_validation_task(run: RunSpec, folder: Path) -> TextTask:
+    """Open the member's data, for a steadier loss than the run's evaluations. Raises DataError."""
     corpus = open_text(run, kept_in=folder)
     assert isinstance(corpus, Corpus)
     if run.teaches_facts:  # only the loss on the taught rows shows whether they are learned

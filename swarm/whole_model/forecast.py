@@ -13,9 +13,10 @@ from murmura.swarm.mode_info import Forecast
 from murmura.swarm.models import footprint
 from murmura.swarm.models.classifier_sizes import classifier_sizes
 
-_SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0}
+_SHARED_VECTORS: Final = {"collective": 2.25, "gossip": 4.0, "routed": 2.0}
 """On the host. Collective: the outer state and an encoded mean; the outer gradient takes memory
-only if there is room. Gossip: the base, two snapshots and one neighbour's model."""
+only if there is room. Gossip: the base, two snapshots and one neighbour's model. Experts:
+the file of its own, and one that is being checked."""
 _DIGITS: Final = (1, 8, 8, 10)
 _PIXEL: Final = (1, 1, 1, 2)
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3

@@ -19,7 +19,7 @@ from murmura.node.cli.model_options import (
 )
 from murmura.node.cli.options import FiniteRange
 from murmura.node.errors import NodeError
-from murmura.protocols.shown import shown_lines
+from murmura.protocols.shown import shown, shown_lines
 
 if TYPE_CHECKING:
     from murmura.node.serving.conversation import Conversation
@@ -109,5 +109,7 @@ def _answer(conversation: Conversation, question: str) -> None:
         click.echo()
     if conversation.dropped_turns:
         click.echo("(the oldest messages no longer fit the model's context)", err=True)
+    if conversation.expert is not None:
+        click.echo(f"(expert: {shown(conversation.expert)})", err=True)
     if conversation.step != step:
         click.echo(f"(answered with the weights of step {conversation.step})", err=True)

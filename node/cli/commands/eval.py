@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from murmura.node.cli.commands.new import data_on_disk, model_on_disk
-from murmura.node.cli.model_options import compute_options, load_settings
+from murmura.node.cli.model_options import compute_options, expert_option, load_settings
 from murmura.node.cli.options import (
     ChosenNode,
     F,
@@ -34,7 +34,7 @@ from murmura.protocols.shown import shown
 from murmura.swarm.data.places import beside, names_any
 
 _ROLES: Final = ("prompt", "answer", "system", "messages")
-_MODEL_FILES: Final = ("config.json", "adapter_config.json")
+_MODEL_FILES: Final = ("config.json", "adapter_config.json", "experts.json")
 
 
 def _arguments(function: F) -> F:
@@ -105,6 +105,7 @@ def _is_model(path: Path) -> bool:
     metavar="N",
     help="Questions to answer at once. Fewer need less memory.",
 )
+@expert_option
 @dataset_options
 @json_option
 @compute_options
@@ -158,13 +159,14 @@ def command(
             before=options["before"],
             device=settings.config.device,
             trust_template=options["trust_chat_template"],
+            expert=options["expert"],
         )
         with _export(model, settings.paths, step=step, best=best) as export:
             result = evaluate(export, settings.paths, request, Display(_say, _progress))
     if as_json:
         print_json({"schema_version": 1, **result})
         return
-    if result["run"]:
+    if result["run"] and "experts" not in result:
         _say(f"{result['run']}: the weights of step {result['step']:,}")
     for line in report_lines(result):
         click.echo(line)

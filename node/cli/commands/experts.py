@@ -8,11 +8,14 @@ from typing import Any, Final
 import click
 
 from murmura.node.cli.heat import heat_lines
+from murmura.node.cli.model_options import load_settings
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.errors import NodeError
-from murmura.protocols.shown import shown
+from murmura.node.stored.experts import StoredExperts
+from murmura.protocols.shown import counted, shown
 
 _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age")
+_SILENCE_S: Final = 60.0
 
 
 @click.command()
@@ -21,17 +24,74 @@ _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age
 @click.option(
     "--heat", is_flag=True, help="Show a heat map of the rows this node sent to each expert."
 )
+@click.option(
+    "--score", is_flag=True, help="Measure each routed expert on this node's validation data."
+)
+@click.option(
+    "--withdraw/--publish",
+    default=None,
+    help="Withdraw this node's routed expert from all members, or publish it again.",
+)
 def command(
-    *,
-    as_json: bool,
-    node: ChosenNode,
-    heat: bool,
+    *, as_json: bool, node: ChosenNode, heat: bool, score: bool, withdraw: bool | None
 ) -> None:
-    """List the experts of a mixture-of-experts (moe) run, with their hosts and load.
+    """List the run's experts.
 
-    "rows" counts the inputs that this node sent to each expert. Steps, staleness and age are
-    shown only for experts hosted on this node.
+    Routed experts (`murmura help experts`) are listed with their authors.
+
+    The experts of a moe run are listed with their hosts and load. "rows" counts the inputs that
+    this node sent to each expert. Steps, staleness and age are shown only for experts hosted on
+    this node.
     """
+    if sum((heat, score, withdraw is not None)) > 1:
+        raise click.UsageError("pass only one of --heat, --score, --withdraw and --publish")
+    if withdraw is not None:
+        _set_published(node, published=not withdraw, as_json=as_json)
+    elif not heat and (stored := StoredExperts.of(node.paths())) is not None:
+        _list_routed(stored, node, score=score, as_json=as_json)
+    elif score:
+        raise NodeError("this node's run has no routed experts", "see `murmura help experts`")
+    else:
+        _list_hosted(node, heat=heat, as_json=as_json)
+
+
+def _set_published(node: ChosenNode, *, published: bool, as_json: bool) -> None:
+    with node.connect() as client:
+        answer = client.call_patiently("publish", silence_s=_SILENCE_S, published=published)
+    if as_json:
+        print_json(answer)
+        return
+    click.echo(
+        f"{'Published' if published else 'Withdrawn'}, and confirmed by"
+        f" {counted(answer['copies'], 'member')}. Any others learn of it when they next connect."
+    )
+
+
+def _list_routed(stored: StoredExperts, node: ChosenNode, *, score: bool, as_json: bool) -> None:
+    rows: dict[str, dict[str, Any]] = {
+        name: {"author": str(card.author), "steps": card.steps}
+        for name, card in stored.cards().items()
+    }
+    if score:
+        device = load_settings(node).config.device
+        from murmura.node.stored.library import score_experts  # loads torch
+
+        found = score_experts(stored, device)
+        rows = {name: rows.get(name, {}) | scores for name, scores in found.items()}
+    if as_json:
+        print_json({"schema_version": 1, "experts": [{"name": n, **r} for n, r in rows.items()]})
+    elif not rows:
+        click.echo("There are no experts yet.")
+    else:
+        keys = ("loss", "routed", "author") if score else ("steps", "author")
+        cells = [[name, *(_cell(row.get(key)) for key in keys)] for name, row in rows.items()]
+        click.echo("\n".join(_aligned(("expert", *keys), cells)))
+        if score:
+            click.echo("An expert helps you if its loss is below that of base.")
+            click.echo('"routed" is the share of your rows that the router sends to it.')
+
+
+def _list_hosted(node: ChosenNode, *, heat: bool, as_json: bool) -> None:
     with node.connect() as client:
         status = client.call("status")
     section = status["services"].get("moe", {})
@@ -52,11 +112,14 @@ def command(
 
 def table_lines(rows: Sequence[Mapping[str, Any]]) -> Sequence[str]:
     """Return one line for each expert."""
-    cells = [_cells(row) for row in rows]
-    widths = [max(len(name), *(len(line[i]) for line in cells)) for i, name in enumerate(_COLUMNS)]
+    return _aligned(_COLUMNS, [_cells(row) for row in rows])
+
+
+def _aligned(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> list[str]:
+    widths = [max(len(name), *(len(line[i]) for line in cells)) for i, name in enumerate(columns)]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
-        for line in [_COLUMNS, *cells]
+        for line in [columns, *cells]
     ]
 
 
@@ -69,4 +132,8 @@ def _cells(row: Mapping[str, Any]) -> tuple[str, ...]:
         row["expert"], host + more, row["epoch"], row["rows"], row["steps"], row["staleness"],
         None if age is None else f"{age:.0f} s",
     )  # fmt: skip
-    return tuple("-" if value is None else shown(str(value)) for value in values)
+    return tuple(map(_cell, values))
+
+
+def _cell(value: object) -> str:
+    return "-" if value is None else shown(str(value))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -14,6 +15,7 @@ from murmura.node.cli.commands.checkpoints import (
     merged_option,
     original_option,
 )
+from murmura.node.cli.model_options import load_settings
 from murmura.node.cli.options import (
     ChosenNode,
     json_option,
@@ -22,6 +24,7 @@ from murmura.node.cli.options import (
     print_warnings,
 )
 from murmura.node.cli.render import start_table
+from murmura.node.stored.experts import StoredExperts
 from murmura.node.stored.export import export_current
 from murmura.swarm.mode_info import ExportOptions, Merge
 
@@ -41,7 +44,17 @@ from murmura.swarm.mode_info import ExportOptions, Merge
 @click.option(
     "--personal",
     is_flag=True,
-    help="If members have their own data: adapt the shared model to yours first, on this machine.",
+    help="If members have their own data: adapt the shared model to yours first, on this machine."
+    " With routed experts: merge those that help on your data.",
+)
+@click.option(
+    "--expert", default="", metavar="NAME", help="For routed experts: write only this one."
+)
+@click.option(
+    "--merge-to",
+    type=click.IntRange(1),
+    metavar="N",
+    help="For routed experts: merge those with the nearest keys until N are left.",
 )
 @best_option
 @merged_option
@@ -56,6 +69,8 @@ def command(
     checkpoint: bool,
     consensus: bool,
     personal: bool,
+    expert: str,
+    merge_to: int | None,
     best: bool,
     merged: bool,
     original: bool,
@@ -69,7 +84,7 @@ def command(
     Murmura's own models become one safetensors file. A Hugging Face model becomes a directory for
     `from_pretrained`, and LoRA adapters become a directory for `peft`. If PATH ends in .gguf, a
     Llama or Qwen model becomes one file for llama.cpp, with any adapters merged, and a
-    .Modelfile for ollama.
+    .Modelfile for ollama. Routed experts become a directory with the adapters and key of each.
 
     A running node gathers stages or experts from its peers. If no node is running, the model is read
     from the last run's checkpoints, and the command fails if parts of it are on other machines.
@@ -85,7 +100,19 @@ def command(
         "dtype": dtype,
     }
     options = {name: value for name, value in flags.items() if value}
-    if personal:
+    if sum(map(bool, (personal, expert, merge_to))) > 1:
+        raise click.UsageError("pass only one of --personal, --expert and --merge-to")
+    if (experts := StoredExperts.of(node.paths())) is not None:
+        if checkpoint or consensus:
+            raise click.UsageError("routed experts have no --checkpoint or --consensus")
+        device = load_settings(node).config.device
+        from murmura.node.stored.library import Selection, export_experts  # loads torch
+
+        chosen = Selection(expert=expert, personal=personal, merge_to=merge_to or 0, device=device)
+        answer = export_experts(path, experts, chosen, ExportOptions.of(options))
+    elif expert or merge_to:
+        raise click.UsageError("--expert and --merge-to require a run of routed experts")
+    elif personal:
         from murmura.node.stored.personal import export_personal  # loads torch
 
         source = {key: value for key, value in options.items() if key not in ("merged", "dtype")}
@@ -100,10 +127,16 @@ def command(
         print_json(answer if start is None else answer | {"start": start})
     else:
         facts = ", ".join(
-            f"{key} {value:.4g}" if key.endswith("loss") else f"{key} {value}"
+            _fact(key, value)
             for key, value in answer.items()
             if key not in ("schema_version", "path") and not isinstance(value, dict | None)
         )
         click.echo(f"{path}: {facts}")
         if start is not None:
             click.echo(start_table(start))
+
+
+def _fact(key: str, value: Any) -> str:
+    if key == "experts" and isinstance(value, list):
+        return f"{key} {' '.join(value)}"
+    return f"{key} {value:.4g}" if key.endswith("loss") else f"{key} {value}"

@@ -19,7 +19,7 @@ from murmura.node.cli.options import (
     PeerIdType,
     dataset_options,
 )
-from murmura.node.create.own_data import OwnData
+from murmura.node.create.own_data import EXPERT_RANK, OwnData
 from murmura.protocols.ids import PeerID
 
 if TYPE_CHECKING:
@@ -168,6 +168,12 @@ if TYPE_CHECKING:
     help="Each member trains on its own data, which stays on its machine; see `murmura help own-data`.",
 )
 @click.option(
+    "--experts",
+    is_flag=True,
+    help="Each member trains a LoRA expert on its own data, at any time, and a router picks one per"
+    " prompt. Better than --own-data if subjects differ; see `murmura help experts`. Requires --model.",
+)
+@click.option(
     "--mode",
     type=click.Choice(["collective", "gossip"]),
     help="How members average their models. Requires --own-data. [default: collective]",
@@ -209,6 +215,10 @@ def command(
     Save the output with `murmura new letters/ > run.toml`, or use `murmura run letters/` to
     generate the run file and start training in one step.
     """
+    if options.pop("experts"):
+        _check_experts(options)
+        options |= {"own_data": True, "mode": "routed"}
+        lora = lora or EXPERT_RANK
     _check_pretraining(options, lora)
     has_model = options["model"] or options["size"]
     if (options["stages"] or lora) and not has_model:
@@ -249,6 +259,14 @@ def command(
         raise click.UsageError(f"--{min(own)} requires --own-data")
     security = _security(owner, no_owner=no_owner, guests=guests)
     click.echo(run_file_for(text, rank=lora or 0, **given) + security, nl=False)
+
+
+def _check_experts(options: dict[str, Any]) -> None:
+    if not options["model"]:
+        raise click.UsageError("--experts requires --model")
+    for key in ("mode", "fedprox", "members", "stages", "shards", "upload"):
+        if options[key]:
+            raise click.UsageError(f"experts are trained apart, so --experts excludes --{key}")
 
 
 def _check_pretraining(options: dict[str, Any], lora: int | None) -> None:

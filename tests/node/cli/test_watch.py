@@ -60,12 +60,14 @@ SECTIONS: dict[str, dict[str, Any]] = {
             {"expert": "ffn.1", "hosts": []} | EXPERT,
         ],
     },
+    "routed": {"experts": 3, "own_expert": "shop", "copies": 2},
 }
 SEEN = {
     "pipeline": ("stage 0", f"{PEER[-8:]} (here)", "nobody"),
     "gossip": ("neighbour", OTHER[-8:]),
     "collective": ("last averaged at step 30; 11 local steps since; averaging now", OTHER[-8:]),
     "moe": ("1 of 2 alive, 1 here", "!"),
+    "routed": ("3 experts stored", "shop, confirmed by 2 connected members"),
 }
 
 

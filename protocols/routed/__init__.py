@@ -1,0 +1,1 @@
+"""The `routed` mode: members publish LoRA experts that they have trained apart."""

@@ -1,0 +1,1 @@
+"""The `routed` mode: trains this member's expert, and replicates everyone's."""

@@ -1,0 +1,35 @@
+"""Torch-free metadata of the `routed` mode."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from murmura.protocols.run import RunSpec
+from murmura.swarm.mode_info import Metric, ModeInfo, NodeOptions
+from murmura.swarm.whole_model.forecast import forecast
+from murmura.swarm.whole_model.info import check_data
+
+MODE: Final = "routed"
+
+
+def _check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
+    if node_options.stage is not None:
+        raise ValueError(f"the run {run.name} has no stages: every peer has a whole model")
+
+
+INFO: Final = ModeInfo(
+    name=MODE,
+    summary="a LoRA expert from each member, chosen per prompt",
+    build="murmura.swarm.routed.mode:RoutedMode",
+    shown=("step", "steps", "loss", "held_out_loss", "own_expert", "copies", "experts"),
+    measure="murmura.swarm.whole_model.measure:measure",
+    takes_device=True,
+    takes_devices=True,
+    metrics=(
+        Metric(key="experts", name="stored", help="Experts that this node stores."),
+        Metric(key="copies", help="Connected members that have this node's newest expert."),
+    ),
+    check_node_options=_check_node_options,
+    check_data=check_data,
+    forecast=forecast,
+)

@@ -1,0 +1,61 @@
+"""An expert's file: its key, then its adapters, as little-endian float32.
+
+The run determines the size and every shape, so there is no header for a peer to get wrong.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.routed.card import Card
+from murmura.protocols.routed.settings import RoutedSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.huggingface.causal_lm import WHOLE
+from murmura.swarm.huggingface.opening import stage_outline
+from murmura.swarm.routing.expert import Expert, Key
+
+_FLOAT: Final = np.dtype("<f4")
+_KEY_VALUE_MAX: Final = 1.001
+"""A key is a mean of unit vectors."""
+
+
+class PayloadFormat:
+    """Reads the model's config, but no weights. Raises DataError."""
+
+    def __init__(self, run: RunSpec) -> None:
+        assert isinstance(run.model, HuggingFaceSpec)
+        self._layout = FlatLayout.of(stage_outline(run.model, WHOLE))
+        self._width = run.model.width
+        self._value_max = run.settings(RoutedSpec).value_max
+        self.byte_count = _FLOAT.itemsize * (self._width + self._layout.elements)
+
+    def zeros(self) -> dict[str, Tensor]:
+        """Return adapters that change nothing."""
+        return self._layout.views(torch.zeros(self._layout.elements))
+
+    def pack(self, key: Key, adapters: dict[str, Tensor]) -> bytes:
+        tensors = (key.mean, *(adapters[piece.name] for piece in self._layout.pieces))
+        values = torch.cat([tensor.detach().cpu().float().flatten() for tensor in tensors])
+        return values.numpy().astype(_FLOAT).tobytes()
+
+    def check_untrusted(self, data: bytes) -> None:
+        """Raises RemoteProtocolError."""
+        if len(data) != self.byte_count:
+            raise RemoteProtocolError(f"an expert has {self.byte_count:,} bytes, not {len(data):,}")
+        magnitudes = np.abs(np.frombuffer(data, _FLOAT))
+        if not (magnitudes[: self._width] <= _KEY_VALUE_MAX).all():  # NaN fails as well
+            raise RemoteProtocolError("the expert's key is invalid")
+        if not (magnitudes[self._width :] <= self._value_max).all():
+            raise RemoteProtocolError("the expert has a parameter beyond routed.value_max")
+
+    def unpack(self, name: str, card: Card, data: bytes) -> Expert:
+        """Decode a file that has been checked."""
+        values = torch.from_numpy(np.frombuffer(data, _FLOAT).astype(np.float32))
+        key, adapters = Key(values[: self._width], card.prompts), values[self._width :]
+        return Expert(name, self._layout.views(adapters), key, (str(card.author),), card.steps)

@@ -1,0 +1,160 @@
+"""Trains this member's expert from start to finish, without any other member."""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final, cast
+
+import torch
+import trio
+
+from murmura.protocols.run import HuggingFaceSpec, OwnDataSpec
+from murmura.protocols.validation import Validation
+from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.huggingface.network import CausalLm
+from murmura.swarm.huggingface.text_model import writer_of
+from murmura.swarm.learner.learner import Learner
+from murmura.swarm.learner.pace import Pace
+from murmura.swarm.learner.task import TextTask, open_task
+from murmura.swarm.learner.workers.opening import open_learner
+from murmura.swarm.mode import RunContext
+from murmura.swarm.resources import Resources
+from murmura.swarm.routed.payload import PayloadFormat
+from murmura.swarm.routing.expert import Key
+from murmura.swarm.routing.features import features_of, key_prompts
+from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.state.part import Part
+from murmura.swarm.whole_model.own_data import adopt_own_data
+from murmura.swarm.whole_model.own_model import OwnModel
+from murmura.swarm.whole_model.own_note import OwnNote
+
+log = logging.getLogger(__name__)
+
+_PART: Final = "model"
+_FAILURES_MAX: Final = 8
+"""Consecutive steps that may be skipped because they are not finite."""
+
+
+class DivergedError(Exception):
+    """Training gives no usable expert."""
+
+
+@dataclass(frozen=True, slots=True)
+class Trained:
+    data: bytes
+    """The expert's file."""
+    sha256: str
+    steps: int
+    prompts: int
+
+
+class Training:
+    """The model is in memory only while `run` is active."""
+
+    def __init__(self, context: RunContext) -> None:
+        self._context, self._run = context, context.run
+        self._own = OwnModel.of(context, _PART)
+        self._note = OwnNote()
+        self._learner: Learner | None = None
+        self.is_stopping = False
+        self.step: int | None = None
+        self.pace = Pace(context.run.training.batch)
+        self.validation_loss: float | None = None
+        self.data_report: list[str] = []
+
+    def parts(self) -> Sequence[Part]:
+        return () if self._learner is None else (self._own.part(self._learner, self._note),)
+
+    async def run(self, resources: Resources, form: PayloadFormat) -> Trained:
+        """Resume and finish the training. Raises DataError, DeviceError and DivergedError."""
+        context, run, compute = self._context, self._run, resources.compute
+        read = partial(open_task, run, path=context.options.data, kept_in=context.folder)
+        task = await trio.to_thread.run_sync(read)
+        assert isinstance(task, TextTask)
+        assert isinstance(task.text, Corpus)
+        self.data_report = await adopt_own_data(task, context)
+        build = partial(
+            open_learner, run, task, task.batches(0, salt=b""), compute.device,
+            seed=run.seed, spare_bytes=compute.spare_bytes, speedups=compute.speedups,
+        )  # fmt: skip
+        learner = await compute.run_own(build)
+        try:
+            key = await compute.run_own(self._key, learner, task.text)
+            await self._resume(learner, task.text, resources)
+            self._learner = learner
+            await self._train(learner, resources)
+            return await compute.run_own(self._result, learner, key, form)
+        finally:
+            self._learner = None
+            if learner.workers is not None:
+                learner.workers.close()
+
+    def _key(self, learner: Learner, corpus: Corpus) -> Key:
+        """On the compute thread, while the adapters still change nothing."""
+        run, module = self._run, cast("CausalLm", learner.hosted.module)
+        assert isinstance(run.model, HuggingFaceSpec)
+        assert isinstance(run.data, OwnDataSpec)
+        model = writer_of(module.eval(), Path(run.model.folder), chat=run.data.chat)
+        try:
+            if not (prompts := key_prompts(model, corpus)):
+                raise DataError("the data has no questions or text by which to find its expert")
+            return Key.of(features_of(model, prompts))
+        finally:
+            module.train()
+
+    async def _resume(self, learner: Learner, corpus: Corpus, resources: Resources) -> None:
+        """Changed data is trained from the start, so that the expert forgets removed rows."""
+        checkpoints = self._context.checkpoints
+        self._note = OwnNote(base=hashlib.sha256(corpus.training["key"].tobytes()).digest())
+        if not await self._own.resume(learner, resources.compute, base=self._note.base):
+            await checkpoints.forget(_PART)
+            checkpoints.best.rewind(-1)
+            await checkpoints.save_best()
+        self._own.new_epoch()
+
+    async def _train(self, learner: Learner, resources: Resources) -> None:
+        context, training, compute = self._context, self._run.training, resources.compute
+        failures = 0
+        while True:
+            self.step, is_last = learner.trained, learner.trained >= training.steps
+            if self._run.validates and (is_last or self.step % training.evaluate_every == 0):
+                self.validation_loss = await compute.run_own(self._validate, learner)
+            await context.checkpoints.offer(self.parts()[0], compute, last=is_last)
+            if is_last:
+                return
+            if self.is_stopping:
+                await trio.sleep_forever()
+            batch = await compute.run_own(learner.train_batch)
+            self.pace.trained(trio.current_time(), batch.measured_loss, batch.samples)
+            if batch.measured_loss is not None:
+                failures = 0
+                context.contributions.accept(learner.trained, {context.me: batch.samples or 0})
+            elif not batch.finite and (failures := failures + 1) >= _FAILURES_MAX:
+                raise DivergedError("training has diverged: its loss or gradient is not finite")
+
+    def _validate(self, learner: Learner) -> float:
+        """On the compute thread."""
+        loss = learner.evaluate().loss
+        part = BestPart(WHOLE_MODEL, Validation(learner.trained, loss))
+        self._context.checkpoints.best.retain_vector(part, learner.flat, learner.layout.views)
+        return loss
+
+    @torch.no_grad()
+    def _result(self, learner: Learner, key: Key, form: PayloadFormat) -> Trained:
+        """On the compute thread. Takes the step with the lowest validation loss, if it is retained."""
+        checkpoints = self._context.checkpoints
+        step, adapters = learner.trained, learner.layout.views(learner.flat)
+        if checkpoints.enabled and (best := checkpoints.best.history.best) and best.step < step:
+            try:
+                step, adapters = best.step, dict(checkpoints.best.load(BestPart(WHOLE_MODEL, best)))
+            except CheckpointRefusedError as error:
+                log.warning("publishing the last step instead of the best: %s", error)
+        data = form.pack(key, adapters)
+        return Trained(data, hashlib.sha256(data).hexdigest(), step, key.prompts)

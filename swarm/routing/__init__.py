@@ -1,0 +1,1 @@
+"""A base model with several LoRA experts: keys, the router, merging and the exported library."""

@@ -1,0 +1,122 @@
+"""Real daemons train experts one after another, and commands use them."""
+
+import json
+
+import pytest
+import torch
+from click.testing import CliRunner
+
+from murmura.node.cli.entry import murmura as cli
+from murmura.node.serving.source import open_source
+from tests.node.processes import Daemon, daemons, murmura
+from tests.node.serving.server import served
+from tests.patience import PATIENCE_S
+from tests.swarm.data.corpus.runs import write_rows
+from tests.swarm.huggingface.families import write_family
+
+pytestmark = pytest.mark.process
+
+QUESTIONS = {"shelves": "What is on shelf {}?", "zoo": "ZEBRA QUIZ #{}: JUMP BY FOX!"}
+
+
+def write_faq(folder, name, answer):
+    rows = [{"question": QUESTIONS[name].format(n), "answer": answer} for n in range(8)]
+    return str(write_rows(folder / f"{name}.jsonl", rows))
+
+
+def wait_for(node, **wanted):
+    def is_reached(status):
+        section = status["services"].get("routed", {})
+        assert not section.get("problems")
+        return wanted.items() <= section.items()
+
+    node.wait_until(is_reached, PATIENCE_S)
+
+
+def command(node, *arguments, typed=None):
+    arguments = [*map(str, arguments), "--state-dir", str(node.paths.state_dir)]
+    threads = {"MURMURA_THREADS": str(torch.get_num_threads())}  # another count rounds differently
+    done = CliRunner(env=threads).invoke(cli, arguments, input=typed, catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done
+
+
+def ask(client, name, model="any"):
+    """Return the expert, its answer and the answer's log probabilities."""
+    messages = [{"role": "user", "content": QUESTIONS[name].format(3)}]
+    (choice,) = client.chat.completions.create(
+        model=model, messages=messages, temperature=0, max_tokens=4, logprobs=True
+    ).choices
+    return choice.expert, choice.message.content, [t.logprob for t in choice.logprobs.content]
+
+
+def test_experts_are_shared_routed_withdrawn_updated_and_removed(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("e")
+    model = write_family("smollm2", folder / "model")
+    shelves, zoo = write_faq(folder, "shelves", "bells"), write_faq(folder, "zoo", "hay")
+    new = murmura("new", shelves, "--model", str(model), "--experts", "--passes", "10", home=folder)
+    assert "averaging is better" in new.stderr
+    (folder / "run.toml").write_text(new.stdout)
+    with daemons() as started:
+
+        def start(name, *flags):
+            started.append(Daemon(folder / name, *flags, "--name", name, "--threads", "1"))
+            started[-1].wait_ready()
+            return started[-1]
+
+        owner = start("shelves", str(folder / "run.toml"))
+        wait_for(owner, finished=True)
+        source = open_source(None, owner.paths, None, device="cpu", trust_template=False)
+        with served(source.model) as client:
+            alone = [ask(client, name) for name in QUESTIONS]
+            assert [expert for expert, *_ in alone] == ["shelves", "base"]
+
+            invite = owner.ask("invite")["invite"]
+            member = start("zoo", zoo, "--join", invite)
+            wait_for(member, finished=True, copies=1, experts=2)
+            first = ask(client, "zoo")
+            assert (first[0], ask(client, "zoo", "shelves")[0]) == ("zoo", "shelves")
+            assert first[2] != alone[1][2]
+
+            assert member.json("experts", "--withdraw")["copies"] == 1
+            assert [ask(client, name) for name in QUESTIONS] == alone
+            command(member, "experts", "--publish")
+            wait_for(owner, experts=2)
+            assert ask(client, "zoo") == first
+
+            member.stop()
+            member = start("zoo", write_faq(folder, "zoo", "fresh grass"), "--join", invite)
+            wait_for(member, finished=True, copies=1)
+            author = member.ask("id")["peer_id"]
+            member.stop()
+            assert ask(client, "zoo")[0] == "zoo"
+            assert ask(client, "zoo") != first
+
+            late = start("late", "--join", invite, "--no-train")
+            wait_for(late, experts=2)
+            check_commands(owner, folder, zoo)
+
+            key = folder / ".local/state/murmura/owner.key"
+            command(owner, "amend", "--ban", author, "--key", key)
+            wait_for(late, experts=1)
+            assert [ask(client, name) for name in QUESTIONS] == alone
+    command(owner, "export", folder / "library")
+    assert not (folder / "library/zoo").exists()
+
+
+def check_commands(node, folder, zoo):
+    def printed(*arguments):
+        return json.loads(command(node, *arguments, "--json").stdout)
+
+    library = folder / "library"
+    assert printed("export", library)["experts"] == ["shelves", "zoo"]
+    assert printed("export", folder / "one", "--merge-to", 1)["experts"] == ["shelves+zoo"]
+    assert printed("export", folder / "mine", "--personal")["expert"].startswith("shelves")
+    assert printed("export", folder / "whole", "--expert", "zoo", "--merged")["expert"] == "zoo"
+    scores = {row["name"]: row for row in printed("experts", "--score")["experts"]}
+    assert scores["shelves"]["loss"] < min(scores["base"]["loss"], scores["zoo"]["loss"])
+    assert scores["shelves"]["routed"] == 1
+    assert printed("eval", library, zoo, "--max-tokens", 2)["experts"] == {"zoo": 8}
+    assert printed("eval", "--expert", "zoo", "--max-tokens", 2)["experts"] == {"zoo": 8}
+    chat = command(node, "chat", library, "--max-tokens", 2, typed=QUESTIONS["zoo"].format(1))
+    assert "(expert: zoo)" in chat.stderr
