@@ -1,0 +1,1 @@
+"""Routed experts that members train apart, against pooled training and averaging."""
