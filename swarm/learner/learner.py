@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import ClassVar, Final
 
@@ -71,6 +71,8 @@ class Learner:
         self.quota = quota
         self.anchor: Tensor | None = None
         """The last averaged parameters (n,), toward which `data.fedprox` pulls."""
+        self.adjust_gradient: Callable[[Tensor], None] = lambda gradient: None
+        """The outer method's hook, which changes each step's gradient (n,) in place."""
         self._writing = Turns()
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         self.hosted = HostedModule(task.build(seed), optimizer, device=device)
@@ -136,6 +138,7 @@ class Learner:
         value, gradient = self._differentiate(batch)
         gradient_s = time.perf_counter() - started_s
         self._add_proximal_term(gradient)
+        self.adjust_gradient(gradient)
         norm = finite.norm(gradient)
         if not (math.isfinite(value) and math.isfinite(norm)):
             hosted.reset_gradient()

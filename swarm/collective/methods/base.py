@@ -71,6 +71,12 @@ class OuterMethod(ABC):
         """
         return None
 
+    def adjust_gradient(self, gradient: Tensor) -> None:  # noqa: B027 - optional
+        """Change a local step's gradient (n,) in place, before clipping and the inner optimizer.
+
+        It is on the model's device. Only daemons call this: a script takes its own steps.
+        """
+
     def propose(self, fragment: int, gradient: Tensor) -> Tensor:
         """Return what to send for an outer gradient (size,), which must not be modified.
 
