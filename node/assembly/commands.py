@@ -19,6 +19,7 @@ from murmura.node.control.server import Handler, Params
 from murmura.node.errors import ControlError, file_error
 from murmura.node.host.clock import unix_s
 from murmura.node.host.logs import utc_text
+from murmura.node.p2pd.overlay import on_overlay, overlay_interfaces
 from murmura.node.run.join_command import join_command
 from murmura.node.services import Trains
 from murmura.protocols.bans import BAN_S
@@ -120,6 +121,7 @@ class _Commands:
             "invite": invite.to_text(),
             "run_id": str(invite.run),
             "addresses": list(invite.addresses),
+            "overlay_addresses": on_overlay(invite.addresses, overlay_interfaces()),
             "secret": invite.is_secret,
             "command": command.text(invite.to_text()),
             "note": command.note or None,

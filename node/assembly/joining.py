@@ -21,6 +21,7 @@ from murmura.node.assembly.timekeeping import compare_clocks
 from murmura.node.errors import ConfigError, IdentityTakenError
 from murmura.node.host.clock import SET_S
 from murmura.node.p2pd.addresses import in_order_of_reach
+from murmura.node.p2pd.overlay import on_overlay, overlay_interfaces
 from murmura.node.run.membership import way_to
 from murmura.node.services import backoff_s
 from murmura.protocols.duplicate import Duplicate, Start, judge
@@ -85,6 +86,7 @@ class Joining:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._members_known = 0
+        self._overlays = overlay_interfaces()
         self._in_run: dict[PeerID, bool] = {}
         """For each peer that responded in this dial round, whether it knows a record of the run."""
 
@@ -295,8 +297,9 @@ class Joining:
             if self._has_duplicate(records):
                 await self._announce(addresses)  # so that the duplicate sees us too
             self._members_known = len(records)
+            self._overlays = overlay_interfaces()
             node.membership.note_members(
-                way_to(addresses)
+                self._way_to(addresses)
                 for record in records
                 if record.peer != node.peer_id and (addresses := _addresses_untrusted(record))
             )
@@ -350,9 +353,13 @@ class Joining:
                         address.rpartition("/p2p/")[0] for address in addresses
                     )
                     node.network.remember(record.peer, ways)
-                    nursery.start_soon(self._dial, way_to(addresses), limiter)
+                    nursery.start_soon(self._dial, self._way_to(addresses), limiter)
             for peer in incoming[:GREETED_MAX]:
                 nursery.start_soon(self._introduce, peer, limiter)
+
+    def _way_to(self, addresses: Sequence[str]) -> str:
+        """Prefer an overlay network that we share: a member's first address is in its own home."""
+        return way_to(on_overlay(addresses, self._overlays) or addresses)
 
     async def _introduce(self, peer: PeerID, limiter: trio.CapacityLimiter) -> None:
         """Prove our membership to a member, which relays only for known members."""

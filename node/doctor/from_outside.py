@@ -40,5 +40,6 @@ def what_to_do(addresses: Iterable[str]) -> str:
     port = next((part[4] for part in parts if len(part) > 4 and part[3] == "tcp"), "")
     return (
         f"forward {'TCP port ' + port if port else 'the listening TCP port'} on the router to this machine and pass the public address to `murmura run --announce MULTIADDR`;"
-        " or use `murmura run --port-map`; or ask your ISP for IPv6; or start the run on a small cloud server"
+        " or use `murmura run --port-map`; or ask your ISP for IPv6; or start the run on a small cloud server;"
+        " or connect the homes with Tailscale or WireGuard (see `murmura help operations`)"
     )

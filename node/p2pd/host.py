@@ -35,6 +35,7 @@ from murmura.node.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedEr
 from murmura.node.p2pd.dialling import Dialler, Introduce
 from murmura.node.p2pd.inbound import InboundStreams
 from murmura.node.p2pd.known_peers import KnownPeers
+from murmura.node.p2pd.overlay import overlay_addresses, overlay_interfaces
 from murmura.node.p2pd.process import P2pdOptions, P2pdProcess, P2pdStartError, running_p2pd
 from murmura.node.p2pd.pubsub import Inbox, listen_to_topic
 from murmura.node.p2pd.sockets import P2pdStream, UnixStream
@@ -489,4 +490,7 @@ class P2pdHost:
             self._look_again.set()
 
     async def _refresh_addresses(self) -> None:
-        _, self._addresses = await self._client.identify()
+        _, reported = await self._client.identify()
+        listen = () if self._options.announce else self._options.listen
+        tunnelled = overlay_addresses(listen, overlay_interfaces())
+        self._addresses = list(dict.fromkeys([*reported, *tunnelled]))

@@ -56,7 +56,7 @@ class Homes:
 
     def __init__(self) -> None:
         self._holders: dict[str, subprocess.Popen[bytes]] = {}
-        self._delaying: list[subprocess.Popen[bytes]] = []
+        self._programs: list[subprocess.Popen[bytes]] = []
         self._fresh = iter(range(110, 126))
         """Last parts of addresses that nobody has had."""
 
@@ -66,8 +66,8 @@ class Homes:
 
     def build(self, kinds: Sequence[Router], delay_ms: float) -> None:
         self._add("internet")
-        self._inside("internet", "ip link add wires type bridge")
-        self._inside("internet", "ip link set wires up")
+        self.run("internet", "ip link add wires type bridge")
+        self.run("internet", "ip link set wires up")
         for name, address in PUBLIC.items():
             self._add(name)
             self._plug_in(name, address)
@@ -77,27 +77,32 @@ class Homes:
             self._add(home)
             self._plug_in(router, ROUTERS[home], delay_ms)
             self._wire(router, "lan", home, "eth")
-            self._inside(router, f"ip address add {inner}.1/24 dev lan")
-            self._inside(home, f"ip address add {inner}.10/24 dev eth")
-            self._inside(home, f"ip route add default via {inner}.1")
-            self._inside(router, "nft -f -", stdin=_rules(kind, f"{inner}.10"))
-            self._inside(router, "tee /proc/sys/net/ipv4/ip_forward", stdin="1")
+            self.run(router, f"ip address add {inner}.1/24 dev lan")
+            self.run(home, f"ip address add {inner}.10/24 dev eth")
+            self.run(home, f"ip route add default via {inner}.1")
+            self.run(router, "nft -f -", stdin=_rules(kind, f"{inner}.10"))
+            self.run(router, "tee /proc/sys/net/ipv4/ip_forward", stdin="1")
 
     def give_other_address(self, home: str) -> None:
         """What a provider does at night: the router has another outer address, and what it had mapped is void."""
         router = f"router of {home}"
-        self._inside(router, "ip address flush dev wan")
-        self._inside(router, f"ip address add 192.0.0.{next(self._fresh)}/26 dev wan")
+        self.run(router, "ip address flush dev wan")
+        self.run(router, f"ip address add 192.0.0.{next(self._fresh)}/26 dev wan")
 
     def plug_in_elsewhere(self, home: str) -> None:
         """From the cable to the Wi-Fi: the machine itself has another address."""
         gateway = f"192.168.{[*ROUTERS].index(home) + 1}.1"
-        self._inside(home, "ip address flush dev eth")
-        self._inside(home, f"ip address add {gateway[:-1]}{next(self._fresh)}/24 dev eth")
-        self._inside(home, f"ip route add default via {gateway}")
+        self.run(home, "ip address flush dev eth")
+        self.run(home, f"ip address add {gateway[:-1]}{next(self._fresh)}/24 dev eth")
+        self.run(home, f"ip route add default via {gateway}")
+
+    def start(self, name: str, *command: str) -> None:
+        """Run a program on a host until the homes are closed."""
+        enter = [*_WITH_US, "nsenter", f"--net={self.namespace(name)}"]
+        self._programs.append(subprocess.Popen([*enter, *command]))
 
     def close(self) -> None:
-        processes = [*self._delaying, *self._holders.values()]
+        processes = [*self._programs, *self._holders.values()]
         for process in processes:
             process.kill()
         for process in processes:
@@ -108,41 +113,39 @@ class Homes:
         self._holders[name] = holder = subprocess.Popen(holding)
         ours = os.readlink("/proc/self/ns/net")
         _wait(lambda: holder.poll() is not None or os.readlink(self.namespace(name)) != ours)
-        self._inside(name, "ip link set lo up")
+        self.run(name, "ip link set lo up")
 
     def _plug_in(self, name: str, address: str, delay_ms: float = 0) -> None:
         """Connect a host to the internet, by a line that takes so long in each direction."""
         port = f"port{len(self._holders)}"
         self._wire("internet", port, name, "wan")
         bridge = self._delay(port, delay_ms) if delay_ms else "wires"
-        self._inside("internet", f"ip link set {port} master {bridge}")
-        self._inside(name, f"ip address add {address}/26 dev wan")
+        self.run("internet", f"ip link set {port} master {bridge}")
+        self.run(name, f"ip address add {address}/26 dev wan")
 
     def _wire(self, one: str, one_device: str, other: str, other_device: str) -> None:
         pid = self._holders[other].pid
-        self._inside(
-            one, f"ip link add {one_device} type veth peer name {other_device} netns {pid}"
-        )
-        self._inside(one, f"ip link set {one_device} up")
-        self._inside(other, f"ip link set {other_device} up")
+        self.run(one, f"ip link add {one_device} type veth peer name {other_device} netns {pid}")
+        self.run(one, f"ip link set {one_device} up")
+        self.run(other, f"ip link set {other_device} up")
 
     def _delay(self, port: str, delay_ms: float) -> str:
         """Return a bridge that is connected to `wires` with this delay in each direction."""
         line, near, far = f"l-{port}", f"n-{port}", f"f-{port}"
-        self._inside("internet", f"ip link add {line} type bridge")
-        self._inside("internet", f"ip link set {line} up")
+        self.run("internet", f"ip link add {line} type bridge")
+        self.run("internet", f"ip link set {line} up")
         for tap, master in ((near, line), (far, "wires")):
-            self._inside("internet", f"ip tuntap add {tap} mode tap vnet_hdr")
-            self._inside("internet", f"ip link set {tap} master {master} txqueuelen 10000 up")
+            self.run("internet", f"ip tuntap add {tap} mode tap vnet_hdr")
+            self.run("internet", f"ip link set {tap} master {master} txqueuelen 10000 up")
         enter = [*_WITH_US, "nsenter", f"--net={self.namespace('internet')}"]
         command = [*enter, sys.executable, "-I", "-S", str(_LINK), near, far, str(delay_ms)]
-        self._delaying.append(link := subprocess.Popen(command, stdout=subprocess.PIPE))
+        self._programs.append(link := subprocess.Popen(command, stdout=subprocess.PIPE))
         assert link.stdout is not None
         with link.stdout:
             assert link.stdout.readline(), "the delayed link did not start"
         return line
 
-    def _inside(self, name: str, command: str, *, stdin: str = "") -> None:
+    def run(self, name: str, command: str, *, stdin: str = "") -> None:
         enter = ["nsenter", f"--net={self.namespace(name)}", *command.split()]
         done = subprocess.run(enter, input=stdin, capture_output=True, text=True, check=False)
         assert done.returncode == 0, f"{command}: {done.stderr}"

@@ -6,6 +6,7 @@ import click
 
 from murmura.node.cli.options import ChosenNode, json_option, node_options, print_json
 from murmura.node.doctor.from_outside import only_at_home, what_to_do
+from murmura.protocols.addresses import host_of
 
 
 @click.command()
@@ -39,8 +40,10 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
             err=True,
         )
     elif only_at_home(answer["addresses"]):
+        overlay = answer.get("overlay_addresses")
+        also = f" and on the overlay network of {host_of(overlay[0])}" if overlay else ""
         click.echo(
-            "The invite has private addresses only, so it works only on this local network. To accept other peers,"
-            f" {what_to_do(answer['addresses'])}.",
+            f"The invite has private addresses only, so it works only on this local network{also}."
+            f" To accept other peers, {what_to_do(answer['addresses'])}.",
             err=True,
         )

@@ -348,3 +348,12 @@ def test_exit_codes_are_documented() -> None:
     for name, code in vars(exit_codes).items():
         if isinstance(code, int):
             assert f"| {code} |" in operations, name
+
+
+def test_an_invite_names_its_overlay_network_and_the_recipe(daemon, capsys):
+    overlay = [f"/ip4/100.70.1.2/tcp/1/p2p/{PEER}"]
+    daemon.answers["invite"] = INVITE | {"addresses": overlay, "overlay_addresses": overlay}
+    assert ask(daemon, "invite") == exit_codes.OK
+    advice = capsys.readouterr().err
+    assert "on the overlay network of 100.70.1.2." in advice
+    assert "Tailscale or WireGuard (see `murmura help operations`)" in advice

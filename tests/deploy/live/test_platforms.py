@@ -1,0 +1,17 @@
+"""What can be checked on Linux about the other platforms."""
+
+import os
+import sys
+
+from tests.deploy.live.tools import CACHE, TOOLS, run
+from tests.node.processes import REPOSITORY
+
+
+def test_the_workflow_and_its_scripts_pass_actionlint():
+    environment = os.environ | {"PATH": f"{TOOLS}{os.pathsep}{os.environ['PATH']}"}
+    run("actionlint", ".github/workflows/platforms.yaml", cwd=REPOSITORY, env=environment)
+
+
+def test_the_types_hold_on_macos():
+    mypy = (sys.executable, "-m", "mypy", "--cache-dir", CACHE / "mypy-darwin")
+    run(*mypy, "--platform", "darwin", cwd=REPOSITORY)
