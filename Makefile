@@ -53,7 +53,7 @@ demo: setup ## Train a model on six local nodes, and kill some during the run.
 docs: setup ## Build the manual; open build/site/docs/index.html. Warnings and dead links fail.
 	$(BIN)/sphinx-build --quiet --fresh-env --fail-on-warning --conf-dir docs/site . build/site
 
-reference: setup ## Regenerate docs/reference from --help, the run-file schema and the docstrings.
+reference: setup ## Regenerate docs/reference from --help, the run-file schema, docstrings and tests.
 	$(BIN)/python -m docs.site.reference
 
 lint: setup ## Check formatting, lint and types.

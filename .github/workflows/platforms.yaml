@@ -61,6 +61,12 @@ jobs:
               | yq '(select(.kind == "StatefulSet") | .spec.template.spec.containers[0].resources.requests.cpu) = "250m"' \
               | kubectl apply -f -
           }
+          {
+            printf 'name = "smoke"\nmode = "collective"\n'
+            docker run --rm --entrypoint murmura murmura:0.2.0 config data '{stdlib}/json/*.py'
+            printf '[model]\nlayers = 1\nwidth = 32\nheads = 2\ncontext = 32\n'
+            printf '[training]\nbatch = 4\nsteps = 10000000\n'
+          } > deploy/kubernetes/overlays/first/run.toml
           apply first
           kubectl rollout status statefulset/murmura-first --timeout 10m
           kubectl exec murmura-first-0 -- murmura invite > deploy/kubernetes/join/invite.txt
@@ -69,7 +75,7 @@ jobs:
           kubectl rollout status statefulset/murmura --timeout 10m
       - name: Train, and resume after a pod is deleted
         run: |
-          step() { kubectl exec murmura-0 -- murmura status --json | jq '.progress.step // 0'; }
+          step() { kubectl exec murmura-0 -- murmura status --json | jq '.services.collective.step // 0'; }
           advance() { from=$(step); until (( $(step) > from )); do sleep 5; done; }
           advance
           kubectl delete pod murmura-0

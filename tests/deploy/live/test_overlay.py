@@ -2,6 +2,7 @@
 
 import base64
 import secrets
+from functools import partial
 from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -15,7 +16,7 @@ HOMES = list(ROUTERS)[:3]
 OVERLAY = {name: f"10.9.0.{number}" for number, name in enumerate(("public", *HOMES), start=1)}
 
 
-def connect(homes):
+def connect(homes, at_end):
     """The public host is a hub that forwards packets, and runs no node."""
     keys = {name: X25519PrivateKey.generate() for name in OVERLAY}
 
@@ -30,6 +31,7 @@ def connect(homes):
         device = f"wg{secrets.token_hex(4)}"  # control sockets are shared by all namespaces
         homes.start(name, "wireguard-go", "--foreground", device)
         control = Path(f"/run/wireguard/{device}.sock")
+        at_end(partial(control.unlink, missing_ok=True))
         until(control.exists)
         private = base64.b64encode(keys[name].private_bytes_raw()).decode()
         peers = "".join(map(peer, HOMES if name == "public" else ["public"]))
@@ -40,9 +42,9 @@ def connect(homes):
     homes.run("public", "tee /proc/sys/net/ipv4/ip_forward", stdin="1")
 
 
-def test_the_invite_works_unchanged_and_the_others_outlast_the_founder(tmp_path):
+def test_the_invite_works_unchanged_and_the_others_outlast_the_founder(tmp_path, request):
     with open_homes(*["symmetric"] * 3) as homes, process_swarm(tmp_path, replicas=1) as swarm:
-        connect(homes)
+        connect(homes, request.addfinalizer)
         start(swarm, homes, *HOMES)
         founder, second, third = (swarm.nodes[name] for name in HOMES)
         invite = founder.ask("invite")
