@@ -65,11 +65,12 @@ groups:
           summary: "{{ $labels.service }} of {{ $labels.instance }} keeps failing"
           action: "`murmura status` has the last error"
       - alert: MurmuraCheckpointOld
-        expr: murmura_checkpoint_age_seconds > 3600 and murmura_step < murmura_steps
+        # The checkpoints of a large model may be two hours apart.
+        expr: murmura_checkpoint_age_seconds > 9000 and murmura_step < murmura_steps
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the newest checkpoint of {{ $labels.instance }} is an hour old"
+          summary: "the newest checkpoint of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
           action: "check its disk space and `murmura status`"
       - alert: MurmuraMemoryShort
         expr: murmura_memory_bytes > 0.95 * murmura_memory_limit_bytes

@@ -15,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from murmura.node.http.metrics import Metrics, metric_units
 from murmura.node.modes import MODES
+from murmura.swarm.state.cadence import LOSS_MAX_S
 from tests.node.http.test_metrics import full_status
 from tests.patience import PATIENCE_S
 
@@ -72,6 +73,12 @@ def test_every_alert_says_what_a_person_should_do() -> None:
         assert rule["labels"]["severity"] in ("warning", "critical")
         assert rule["annotations"]["summary"]
         assert rule["annotations"]["action"]
+
+
+def test_the_normal_spacing_of_large_checkpoints_raises_no_alert() -> None:
+    (rule,) = (rule for rule in _alerts() if rule["alert"] == "MurmuraCheckpointOld")
+    (limit_s,) = re.findall(r"age_seconds > (\d+)", rule["expr"])
+    assert int(limit_s) > 2 * LOSS_MAX_S
 
 
 def test_panels_do_not_lie_over_one_another() -> None:
