@@ -37,12 +37,15 @@ def measure(folder: Path, texts: Mapping[str, str], seed: int) -> dict[str, Any]
     with ThreadPoolExecutor(1) as pool:
         everything = {"all": folder / "data" / "pooled"}
         pooled = pool.submit(train_together, folder / "pooled", everything, MODEL, *_OPTIONS)
+        averaged = pool.submit(
+            train_together, folder / "averaged", datasets, MODEL, *_OPTIONS, *own_data
+        )
         library, routes, differing = _train_apart(folder / "experts", datasets, rows[:, :PROMPT])
+        routes["oracle"] = owners
         adapters = {name: [library / each for each in route] for name, route in routes.items()}
-        adapters["pooled"] = [pooled.result()] * len(rows)
-    averaged = train_together(folder / "averaged", datasets, MODEL, *_OPTIONS, *own_data)
-    adapters |= {"averaged": [averaged] * len(rows), "base": [library / "base"] * len(rows)}
-    each = {name: row_losses(MODEL, rows, paths) for name, paths in adapters.items()}
+        each = row_losses(MODEL, rows, adapters)
+        for name, job in (("pooled", pooled), ("averaged", averaged)):
+            each |= row_losses(MODEL, rows, {name: [job.result()] * len(rows)})
     loss = {name: float(losses.mean()) for name, losses in each.items()}
     right = sum(chosen == owner for chosen, owner in zip(routes["routed"], owners, strict=True))
     return {

@@ -69,16 +69,20 @@ def write_datasets(
 
 
 @torch.no_grad()
-def row_losses(model: str, rows: Tensor, adapters: Sequence[Path]) -> Tensor:
-    """Return each row's mean loss after its prompt, with the adapters given for that row."""
+def row_losses(model: str, rows: Tensor, routes: Mapping[str, Sequence[Path]]) -> dict[str, Tensor]:
+    """Return each row's mean loss after its prompt, with the adapters that each route gives it."""
     network: Any = AutoModelForCausalLM.from_pretrained(model, dtype=torch.float32)
-    losses = torch.empty(len(rows))
-    for path in set(adapters):
+    pairs = {pair for route in routes.values() for pair in enumerate(route)}
+    losses = {path: torch.empty(len(rows)) for _, path in pairs}
+    for path in losses:
         tuned = PeftModel.from_pretrained(network, path).eval()
-        own = torch.tensor([index for index, each in enumerate(adapters) if each == path])
+        own = torch.tensor(sorted(index for index, each in pairs if each == path))
         for chosen in torch.split(own, 8):
             logits = tuned(rows[chosen, :-1], logits_to_keep=ROW - PROMPT).logits.flatten(0, 1)
             each = F.cross_entropy(logits, rows[chosen, PROMPT:].flatten(), reduction="none")
-            losses[chosen] = each.view(len(chosen), -1).mean(1)
+            losses[path][chosen] = each.view(len(chosen), -1).mean(1)
         network = tuned.unload()
-    return losses
+    return {
+        name: torch.stack([losses[path][index] for index, path in enumerate(route)])
+        for name, route in routes.items()
+    }
