@@ -75,6 +75,7 @@ from murmura.swarm.calls import Caller, Guard, Rates
 from murmura.swarm.calls.pauses import CallPauses
 from murmura.swarm.system.calls import be_nice
 from murmura.swarm.system.readings import process_age_s
+from murmura.swarm.system.tether import end_tethered
 
 log = logging.getLogger(__name__)
 
@@ -133,6 +134,7 @@ def _start_again() -> NoReturn:
     """Re-execute the original command line, without the flags that apply to one start only."""
     logs.flush_all()
     arguments = [word for word in sys.orig_argv[1:] if word not in _OF_ONE_START]
+    end_tethered()
     os.execv(sys.executable, [sys.orig_argv[0], *arguments])
 
 

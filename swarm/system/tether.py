@@ -27,6 +27,12 @@ class _Tether:
                 self._start()
             return self._guard
 
+    def end(self) -> None:
+        with self._lock, suppress(ChildProcessError):
+            if self._pipe is not None:
+                self._close()
+                os.waitpid(self._guard, 0)
+
     def after_fork(self) -> None:
         """A forked copy must not keep the pipe open. Its own children get another guard."""
         self._lock = threading.Lock()
@@ -65,3 +71,8 @@ os.register_at_fork(after_in_child=_tether.after_fork)
 def tethered_group() -> int:
     """Return the `process_group` for a child that must not outlive this process. Raises OSError."""
     return _tether.group()
+
+
+def end_tethered() -> None:
+    """Kill the tethered children. Call it before `exec`, which would leave the shell as a zombie."""
+    _tether.end()

@@ -191,6 +191,21 @@ sys.stdin.read()
             time.sleep(0.01)
 
 
+def test_ending_the_tether_kills_the_children_and_leaves_no_zombie():
+    code = """
+import os, subprocess
+from murmura.swarm.system.tether import end_tethered, tethered_group
+child = subprocess.Popen(["sleep", "600"], process_group=tethered_group())
+end_tethered()
+print(child.wait())
+try:
+    os.wait()
+except ChildProcessError:
+    print("no children")
+"""
+    assert python(code, stdout=subprocess.PIPE).communicate()[0] == "-9\nno children\n"
+
+
 @pytest.mark.process
 @pytest.mark.guard
 @pytest.mark.parametrize(("simulated", "ending"), [(False, 1), (True, -signal.SIGKILL)])
