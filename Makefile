@@ -77,11 +77,11 @@ test-processes: setup ## Every test that starts real processes, including the jo
 	$(PYTEST) -m "process and not soak"
 
 # Its network, mounts and processes exist only in these namespaces. The shell reaps orphans.
-test-deploy: JOBS = 2
+test-deploy: JOBS = 3
 test-deploy: setup ## The units under systemd, the image, the manifests and the alerts. Needs root.
 	tests/deploy/live/prepare.sh $(DEPLOY_CACHE) $(BIN)/python
 	DEPLOY_CACHE=$(abspath $(DEPLOY_CACHE)) unshare --net --pid --mount-proc --kill-child \
-	  sh -c 'ip link set lo up && $(PYTEST) --no-loadscope-reorder $(LIVE); exit $$?'
+	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 --no-loadscope-reorder $(LIVE); exit $$?'
 
 test-all: lint ## All of the above, every process test, simulator seed and injected bug.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
