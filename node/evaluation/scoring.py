@@ -92,7 +92,7 @@ def measure_routed(
 ) -> Results:
     """Like `measure`, with the router's expert for each row.
 
-    The router reads the start of a passage, which lowers its total loss by at most 1.4 nats: the
+    The router reads the start of a passage, which lowers its total loss by at most 2.1 nats: the
     logarithm of the number of candidates.
     """
     asked = [(library.choose_for_question(question), question) for question in chosen.questions]

@@ -20,8 +20,8 @@ from torch import Tensor
 
 from murmura.swarm.routing.expert import BASE, Expert
 
-_CANDIDATES: Final = 3
-"""Each costs one forward pass over the start of the prompt."""
+_CANDIDATES: Final = 7
+"""Each costs one forward pass over the start of the prompt, whose key alone is often misleading."""
 _SIMILARITY_MIN: Final = 0.3
 """Taught questions score above 0.5, reworded ones about 0.4, and unrelated ones about 0.1."""
 _PROBES_CLAIMED_MAX: Final = 2
