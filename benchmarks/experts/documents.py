@@ -25,6 +25,8 @@ AT_MOST: Final = {
     "loss_ratio_with_bad_expert": 1.02,
 }
 _OPTIONS: Final = ("--lora", "16", "--context", str(ROW), "--passes", "1")
+_TUNED: Final = ("--batch", "1", "--lr", "2e-3")
+"""For pooled training: 3% better than its defaults with seed 1. The others have their defaults."""
 _COMPARED_EVERY: Final = 4
 
 
@@ -36,7 +38,9 @@ def measure(folder: Path, texts: Mapping[str, str], seed: int) -> dict[str, Any]
     own_data = ("--own-data", "--members", str(len(datasets)))
     with ThreadPoolExecutor(1) as pool:
         everything = {"all": folder / "data" / "pooled"}
-        pooled = pool.submit(train_together, folder / "pooled", everything, MODEL, *_OPTIONS)
+        pooled = pool.submit(
+            train_together, folder / "pooled", everything, MODEL, *_OPTIONS, *_TUNED
+        )
         averaged = pool.submit(
             train_together, folder / "averaged", datasets, MODEL, *_OPTIONS, *own_data
         )

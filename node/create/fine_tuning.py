@@ -31,6 +31,8 @@ BATCH: Final = 8
 STEPS_MIN: Final = 60
 _SHORT_RUN_SAMPLES: Final = 2000
 """Shorter runs learn more with half the batch size. A pipeline needs all its microbatches."""
+_ADAPTER_STEPS_MIN: Final = 120
+"""In fewer steps an adapter learns little at any rate, so a shortened run gets a smaller batch."""
 _STEP_TOKENS: Final = 32_768
 _LONG_RUN_STEPS: Final = 1600
 """From this length on, `_rate` no longer falls. A larger batch never leaves a run with fewer."""
@@ -100,6 +102,8 @@ def new_tuned_run(
     usual = BATCH // 2 if is_halved else BATCH
     if has_weights and teach == "skill" and not (stages or own):
         usual = max(usual, _long_run_batch(samples, tokens / sequences))
+    if model.lora and teach == "skill" and not stages:
+        usual = min(usual, max(1, round(samples / _ADAPTER_STEPS_MIN)))
     batch = chosen.batch or min(sequences, usual)
     steps = math.ceil(samples / batch)
     recipe = recipe_key(data, "fine-tuning" if has_weights else "pretraining")

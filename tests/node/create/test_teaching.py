@@ -94,6 +94,17 @@ def test_members_that_share_facts_get_a_larger_batch(tmp_path, model, flags, bat
     assert written(capsys, data, "--model", model, *flags.split()).training.batch == batch
 
 
+@pytest.mark.parametrize("flags", ["", "--own-data", "--experts"])
+def test_a_short_run_of_adapters_keeps_its_steps_with_smaller_batches(
+    tmp_path, model, flags, capsys
+):
+    data = write_rows(tmp_path / "rows.jsonl", faq(130))
+    common = (data, "--model", model, "--lora", 4, "--teach", "skill", *flags.split())
+    runs = [written(capsys, *common, "--passes", passes).training for passes in (1, 2, 4, 8)]
+    assert [run.batch for run in runs] == [1, 2, 4, 4]
+    assert min(run.steps for run in runs) > 100
+
+
 def test_a_pipeline_waits_for_its_members_by_stage(tmp_path, model, capsys):
     data = write_rows(tmp_path / "faq.jsonl", faq(20))
     run = written(capsys, data, "--model", model, "--stages", 2, "--members", 4, "--batch", 3)
