@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from murmura.node import exit_codes
-from murmura.node.errors import ControlError, NodeError
+from murmura.node.errors import ControlError, NodeError, file_error
 from murmura.protocols.shown import shown_lines
 
 _GROUPS: Final = {
@@ -137,6 +137,11 @@ def run(arguments: Sequence[str]) -> int:
     except NodeError as error:
         show_error(error, as_json="--json" in arguments)
         return error.exit_code
+    except PermissionError as error:
+        hint = "check the file's permissions, and that HOME is this user's home"
+        refusal = file_error(error, f"cannot access {error.filename or 'a file'}", hint)
+        show_error(refusal, as_json="--json" in arguments)
+        return refusal.exit_code
     except BrokenPipeError:
         # The reader (head, less) has gone: not our failure. Python would complain when it flushes stdout at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -162,11 +162,14 @@ def _session_dir(environ: Mapping[str, str]) -> Path:
 
 
 def default_config_file(environ: Mapping[str, str]) -> Path:
-    """The user's settings file, or the system-wide one if the user has none or has no home."""
+    """The user's settings file, or the system-wide one if the user has none or has no home.
+
+    A system-wide file that the user cannot read belongs to the system service.
+    """
     if not (_names_folder(environ, "XDG_CONFIG_HOME") or _names_folder(environ, "HOME")):
         return _SYSTEM_CONFIG
     own = _xdg(environ, "XDG_CONFIG_HOME", ".config") / APPLICATION / "config.toml"
-    return _SYSTEM_CONFIG if not own.exists() and _SYSTEM_CONFIG.exists() else own
+    return _SYSTEM_CONFIG if not own.exists() and os.access(_SYSTEM_CONFIG, os.R_OK) else own
 
 
 def _names_folder(environ: Mapping[str, str], name: str) -> bool:

@@ -150,8 +150,12 @@ def test_the_node_is_ready_and_trains_in_its_sandbox(training):
 def test_root_may_use_the_documented_commands_and_other_users_may_not(training):
     training.trains()
     assert "tiny" in training.machine.run(f"cd /root\n{COMMANDS}test -s model.safetensors")
-    refused = training.machine.attempt(f"{EXPORTS}; setpriv --reuid nobody murmura status")
-    assert refused[0] == exit_codes.NO_PERMISSION, refused
+    nobody = "setpriv --reuid nobody --regid nogroup --clear-groups murmura"
+    for home, named in (("/root", "/root/.config"), ("/tmp", "/run/murmura")):
+        code, _, errors = training.machine.attempt(f"{EXPORTS}; HOME={home} {nobody} status")
+        assert (code, named in errors) == (exit_codes.NO_PERMISSION, True), errors
+    # The service's settings file, which only root can read, does not stop their own commands.
+    training.machine.run(f"{EXPORTS}; HOME=/tmp {nobody} config show")
 
 
 def test_a_shutdown_drains_and_the_node_resumes_after_the_boot(training):

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from pathlib import Path
 
 import pytest
 
+from murmura.node import exit_codes
+from murmura.node.cli.entry import run as cli
 from murmura.node.errors import ConfigError, PermissionRefusedError
-from murmura.node.host.paths import Paths, make_private_dir
+from murmura.node.host.paths import Paths, default_config_file, make_private_dir
 from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 
 
@@ -75,3 +78,24 @@ def test_a_folder_that_others_write_in_is_refused_and_left_as_it_is(tmp_path: Pa
     with pytest.raises(PermissionRefusedError, match="written by other users"):
         make_private_dir(shared)
     assert shared.stat().st_mode & 0o7777 == 0o1777
+
+
+@pytest.mark.parametrize("readable", [True, False])
+def test_the_system_settings_apply_only_to_users_who_can_read_them(tmp_path, monkeypatch, readable):
+    monkeypatch.setattr(os, "access", lambda path, mode: readable)
+    expected = Path("/etc") if readable else tmp_path / ".config"
+    assert default_config_file({"HOME": str(tmp_path)}) == expected / "murmura/config.toml"
+
+
+def test_another_users_home_is_refused_without_a_traceback(tmp_path, monkeypatch, capsys):
+    real = Path.stat
+
+    def denied(path, **options):
+        if path.is_relative_to(tmp_path):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+        return real(path, **options)
+
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(Path, "stat", denied)
+    assert cli(["status"]) == exit_codes.NO_PERMISSION
+    assert f"cannot access {tmp_path}/murmura/config.toml" in capsys.readouterr().err
