@@ -16,7 +16,7 @@ from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.schema import SchemaError
-from murmura.protocols.shown import duration, shown_all
+from murmura.protocols.shown import counted, duration, shown_all
 from murmura.swarm.hosting.progress import TaskProgress
 
 _NAMED_MAX: Final = 8
@@ -58,6 +58,8 @@ def status_lines(report: dict[str, Any], *, everything: bool = False) -> Iterato
         yield f"sample     {label}{sample['prompt']} | {sample['text']} (step {sample['step']:,})"
     for line in section.get("own_data", ()):
         yield f"data       {line}"
+    if "own_expert" in section:
+        yield f"experts    {'; '.join(experts_of(section))}"
     for warning in section.get("warnings", ()):
         yield f"warning    {warning}"
     yield f"members    {', '.join(who_is_here(report))}{_skew(network)}"
@@ -124,6 +126,13 @@ def samples_of(section: Mapping[str, Any]) -> list[tuple[str, Mapping[str, Any]]
     sample, taught = section.get("sample"), section.get("taught_sample")
     found = [("held out: " if taught else "", sample), ("taught: ", taught)]
     return [(label, item) for label, item in found if item]
+
+
+def experts_of(section: Mapping[str, Any]) -> tuple[str, str]:
+    """Say how many routed experts this node stores, and who else has its own."""
+    own, copies = section["own_expert"], counted(section["copies"], "connected member")
+    yours = f"yours: {own}, confirmed by {copies}" if own else "yours: not published"
+    return f"{counted(section['experts'], 'expert')} stored", yours
 
 
 def state_of(report: Mapping[str, Any]) -> tuple[str, str]:

@@ -22,7 +22,14 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from murmura.node.cli.render import problems_of, samples_of, section_of, state_of, status_lines
+from murmura.node.cli.render import (
+    experts_of,
+    problems_of,
+    samples_of,
+    section_of,
+    state_of,
+    status_lines,
+)
 from murmura.node.errors import NodeError
 from murmura.protocols.shown import counted, duration, shown_all
 
@@ -278,9 +285,7 @@ def _averaged(row: Mapping[str, Any]) -> str:
 def _library(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:
     if "experts" not in section:
         return Text("no expert yet")
-    own, copies = section["own_expert"], counted(section["copies"], "connected member")
-    yours = f"yours: {own}, confirmed by {copies}" if own else "yours: not published"
-    return Group(Text(f"{counted(section['experts'], 'expert')} stored"), Text(yours))
+    return Group(*map(Text, experts_of(section)))
 
 
 def _no_map(report: Mapping[str, Any], section: Mapping[str, Any]) -> RenderableType:

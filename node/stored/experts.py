@@ -11,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from murmura.node.amendments.stored_run import stored_run
 from murmura.node.host.paths import Paths
 from murmura.node.run.disk import stored_spec
 from murmura.node.run.last_run import last_run_of
@@ -43,7 +42,11 @@ class StoredExperts:
         """Return those of the node's last run, or None if that has another mode."""
         run_id = last_run_of(paths)
         spec = run_id and stored_spec(paths.run_dir(run_id), run_id)
-        run = stored_run(paths, run_id) if spec and spec.mode == MODE else None
+        if not (spec and spec.mode == MODE):
+            return None
+        from murmura.node.amendments.stored_run import stored_run  # loads cryptography
+
+        run = stored_run(paths, run_id)
         return None if run is None else cls(run, paths.run_dir(run.run_id))
 
     def cards(self) -> dict[str, Card]:

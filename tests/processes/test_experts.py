@@ -74,6 +74,7 @@ def test_experts_are_shared_routed_withdrawn_updated_and_removed(tmp_path_factor
             invite = owner.ask("invite")["invite"]
             member = start("zoo", zoo, "--join", invite)
             wait_for(member, finished=True, copies=1, experts=2)
+            assert "yours: zoo, confirmed by 1 connected" in command(member, "status").stdout
             first = ask(client, "zoo")
             assert (first[0], ask(client, "zoo", "shelves")[0]) == ("zoo", "shelves")
             assert first[2] != alone[1][2]

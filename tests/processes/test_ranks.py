@@ -11,8 +11,7 @@ import pytest
 
 from benchmarks.multi_device import daemons as measured
 from benchmarks.multi_device import scripts
-from murmura.node.control.local import _is_alive
-from murmura.swarm.system.readings import family
+from murmura.swarm.system.readings import family, is_alive
 from tests.devices.runs import until, write_run
 from tests.node.processes import REPOSITORY, Daemon, daemons, environment, murmura
 from tests.patience import PATIENCE_S
@@ -44,7 +43,7 @@ def two_ranks(case, wrapper, folder):
 
 def wait_until_gone(pids):
     deadline_s = time.monotonic() + PATIENCE_S
-    while any(map(_is_alive, pids)):
+    while any(map(is_alive, pids)):
         assert time.monotonic() < deadline_s
         time.sleep(0.05)
 

@@ -18,6 +18,7 @@ from murmura.swarm.units import Unit
 from tests.node.nodes import World, invite_of, open_world
 from tests.node.runs import sha256_of_text, write_right_run
 from tests.patience import PATIENCE_S
+from tests.swarm.data.corpus.runs import write_routed_run
 
 NAMES = Path(__file__).parents[1] / "golden" / "metric_names.json"
 SECTIONS = NAMES.with_name("section_keys.json")
@@ -68,6 +69,8 @@ def test_the_names_of_metrics_are_the_golden_ones() -> None:
 def run_of(mode: str, world: World) -> str:
     if mode == "pipeline":
         return str(write_right_run(world.folder, stages=1, steps=10_000))
+    if mode == "routed":
+        return str(write_routed_run(world.folder))
     if mode == "moe":
         write_right_run(world.folder)
         sha256 = sha256_of_text(world.folder)
@@ -93,8 +96,8 @@ async def section_of(world: World, run_file: str, mode: str) -> dict[str, Any]:
 
 
 def data_of(run_file: str) -> str:
-    text = Path(run_file).with_name("text.txt")
-    return str(text) if text.exists() else ""
+    files = (Path(run_file).with_name(name) for name in ("text.txt", "faq.jsonl"))
+    return next((str(file) for file in files if file.exists()), "")
 
 
 @pytest.mark.trio

@@ -14,6 +14,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.measuring import Measured, rate
 from tests.node.processes import murmura
 from tests.node.runs import write_right_run
+from tests.swarm.data.corpus.runs import write_routed_run
 
 SMALL_TRANSFORMER = """
 [model]
@@ -37,6 +38,8 @@ RUNS = {
 def run_of(mode: str, folder: Path) -> RunSpec:
     if mode == "pipeline":
         return read_run_file(write_right_run(folder))
+    if mode == "routed":
+        return read_run_file(write_routed_run(folder))
     path = folder / "run.toml"
     path.write_text(RUNS[mode])
     return read_run_file(path)
@@ -51,6 +54,7 @@ def test_every_mode_measures_what_a_node_would_compute(mode: str, tmp_path: Path
         "pipeline": ["stage 0", "stage 1", "stage 2"],
         "gossip": ["whole model"],
         "collective": ["whole model"],
+        "routed": ["whole model"],
         "moe": ["one expert"],
     }[mode]
     assert all(item.value > 0 for item in found)
