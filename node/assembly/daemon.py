@@ -84,6 +84,8 @@ OpenNetwork: TypeAlias = Callable[
 ]
 
 
+_ECHO_S: Final = 0.5
+"""`timeout` signals its child and then its process group, so one request can arrive twice."""
 _OF_ONE_START: Final = frozenset({"--new-epoch", "--new-swarm", "--start-over"})
 
 
@@ -408,7 +410,7 @@ async def watch_signals(
     numbers = [signal.SIGTERM, signal.SIGINT]
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
         numbers.append(signal.SIGHUP)
-    signalled = False
+    first: tuple[int, float] | None = None
     async with trio.open_nursery() as nursery:
         with trio.open_signal_receiver(*numbers) as received:
             task_status.started()
@@ -418,12 +420,13 @@ async def watch_signals(
                     lifecycle.drain(name, drain_s)
                 elif number == signal.SIGHUP:
                     continue
-                elif signalled:
-                    lifecycle.leave(f"{name} again")
+                elif first is not None:
+                    if number != first[0] or trio.current_time() > first[1] + _ECHO_S:
+                        lifecycle.leave(f"{name} again")
                 else:
                     log.info("%s: %g s are left", name, drain_s)
                     nursery.start_soon(_leave_after, lifecycle, drain_s, name, wait)
-                signalled = True
+                first = first or (number, trio.current_time())
 
 
 async def _leave_after(

@@ -86,7 +86,7 @@ def test_a_second_signal_leaves_without_draining(tmp_path: Path, started: list[D
     daemon.wait_ready()
     daemon.family()
     daemon.process.send_signal(signal.SIGINT)
-    daemon.process.send_signal(signal.SIGINT)
+    daemon.process.send_signal(signal.SIGTERM)
     assert daemon.process.wait(PATIENCE_S) == exit_codes.OK
 
 

@@ -32,7 +32,9 @@ async def _sent(number: signal.Signals) -> None:
     await trio.testing.wait_all_tasks_blocked(0.01)
 
 
-def _play(*numbers: signal.Signals, drained_before: bool, after_s: float) -> LifecycleState:
+def _play(
+    *numbers: signal.Signals, drained_before: bool, after_s: float, apart_s: float = 0.0
+) -> LifecycleState:
     """Return the state of a node some time after these signals."""
 
     async def main() -> LifecycleState:
@@ -44,6 +46,7 @@ def _play(*numbers: signal.Signals, drained_before: bool, after_s: float) -> Lif
                 lifecycle.drain("notice of aws: terminate", 110.0)
             for number in numbers:
                 await _sent(number)
+                await trio.sleep(apart_s)
             await trio.sleep(after_s)
             nursery.cancel_scope.cancel()
         return lifecycle.snapshot.state
@@ -65,3 +68,11 @@ def test_the_second_signal_leaves_at_once(drained_before: bool) -> None:
 def test_a_terminal_that_closes_twice_is_one_reason_to_drain() -> None:
     state = _play(signal.SIGHUP, signal.SIGHUP, drained_before=False, after_s=60.0)
     assert state is LifecycleState.DRAINING
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_that_timeout_sends_twice_is_one_request(number) -> None:
+    states = [
+        _play(number, number, drained_before=False, after_s=0.0, apart_s=s) for s in (0.01, 1.0)
+    ]
+    assert states == [LifecycleState.DRAINING, LifecycleState.LEFT]
