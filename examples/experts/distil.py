@@ -17,6 +17,7 @@ import torch
 import torch.nn.functional as F
 from peft import get_peft_model_state_dict
 from safetensors.torch import save_file
+from tqdm import tqdm
 
 from murmura.swarm.routing.features import tokens_of
 from murmura.swarm.routing.files import open_library
@@ -29,7 +30,7 @@ def distil(library, samples, steps=400, rate=2e-3):
     adapters = {name: t.clone().requires_grad_() for name, t in merged.adapters.items()}
     optimizer, module = torch.optim.Adam(adapters.values(), lr=rate), library.model.module
     lessons = [(sample[None], library.choose(sample.tolist())) for sample in samples]
-    for tokens, teacher in random.Random(0).choices(lessons, k=steps):
+    for tokens, teacher in tqdm(random.Random(0).choices(lessons, k=steps), disable=None):
         with library.using(teacher):
             target = module(tokens)[0].softmax(-1)
         optimizer.zero_grad()
@@ -44,10 +45,12 @@ if __name__ == "__main__":
         sys.exit(__doc__)
     source, text, out = map(Path, sys.argv[1:])
     library = open_library(source)
-    shutil.copytree(source / "base", out)
+    if out.exists():
+        sys.exit(f"{out} already exists")
     lines = text.read_text("utf-8").splitlines()
     tokens = [tokens_of(library.model, line)[: library.model.context] for line in lines]
     with library.using(distil(library, [torch.tensor(sample) for sample in tokens if sample])):
         state = get_peft_model_state_dict(library.model.module.network, save_embedding_layers=False)
     named = {f"base_model.model.{name}": tensor for name, tensor in state.items()}
+    shutil.copytree(source / "base", out)
     save_file(named, out / "adapter_model.safetensors")

@@ -64,9 +64,12 @@ def export_experts(
                 "a merged model or a GGUF file holds only one expert",
                 "use `murmura export PATH --expert NAME` or `murmura export PATH --personal`",
             )
+        is_merged = 0 < chosen.merge_to < len(experts)
         experts = merge_nearest(experts, chosen.merge_to or len(experts))
         size = write_library(path, stored.run, experts, stored.format.zeros(), options.dtype)
     facts = {"run": stored.run.name, "run_id": str(stored.run.run_id), "bytes": size}
+    if is_merged and stored.run.teaches_facts:
+        facts["warnings"] = ["merged experts forget some facts; check them with `murmura eval`"]
     return {"schema_version": 1, "path": str(path), **facts, "experts": [e.name for e in experts]}
 
 

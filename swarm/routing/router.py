@@ -23,7 +23,7 @@ from murmura.swarm.routing.expert import BASE, Expert
 _CANDIDATES: Final = 7
 """Each costs one forward pass over the start of the prompt, whose key alone is often misleading."""
 _SIMILARITY_MIN: Final = 0.3
-"""Taught questions score above 0.5, reworded ones about 0.4, and unrelated ones about 0.1."""
+"""Most taught questions score above 0.5, reworded ones about 0.4, and unrelated ones about 0.1."""
 _PROBES_CLAIMED_MAX: Final = 2
 _DEVIATION_MIN: Final = 1e-6
 

@@ -112,6 +112,7 @@ def check_commands(node, folder, zoo):
     library = folder / "library"
     assert printed("export", library)["experts"] == ["shelves", "zoo"]
     assert printed("export", folder / "one", "--merge-to", 1)["experts"] == ["shelves+zoo"]
+    assert "forget" in command(node, "export", folder / "warned", "--merge-to", 1).stderr
     assert printed("export", folder / "mine", "--personal")["expert"].startswith("shelves")
     assert printed("export", folder / "whole", "--expert", "zoo", "--merged")["expert"] == "zoo"
     scores = {row["name"]: row for row in printed("experts", "--score")["experts"]}
