@@ -120,9 +120,16 @@ MOVED: Final = {
 
 RENAMED: Final = {
     "moe.spot_check:SecondOpinion": "SpotChecker",
+    "node.host.clock:slept_s": "swarm.system.calls:slept_s",
     "node.host.coercion:settled": "coerced",
     "node.host.coercion:written_right": "corrected",
+    "node.host.limits:be_nice": "swarm.system.calls:be_nice",
+    "node.host.limits:cores_busy": "swarm.system.readings:cores_busy",
+    "node.host.limits:descriptors_open": "swarm.system.readings:descriptors_open",
+    "node.host.limits:on_battery": "swarm.system.readings:on_battery",
+    "node.host.limits:process_age_s": "swarm.system.readings:process_age_s",
     "node.lifecycle.state:NodeLife": "NodeLifecycle",
+    "node.light.short_p2pd:SHORT_FOLDER": "node.host.paths:SHORT_FOLDER",
     "node.run.file:doubts": "warnings_about",
     "node.security.allowlist:Guests": "Allowlist",
     "node.security.peer_filter:HeardDirectory": "FilteredDirectory",

@@ -29,6 +29,7 @@ from murmura.protocols.ids import RunID
 from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
 
 APPLICATION: Final = "murmura"
+SHORT_FOLDER: Final = "/tmp"
 SOCKET_NAME_BYTES_MAX: Final = 31
 """The longest socket name in the runtime directory: `/dht-p2pclient-<11 characters>.sock`."""
 KEPT_RUN: Final = "run.msgpack"
@@ -138,7 +139,7 @@ def default_runtime_dir(
 def temporary_root(name_bytes: int) -> str:
     """Return $TMPDIR, or /tmp if a socket's path of `name_bytes` more would be too long, as on macOS."""
     usual = tempfile.gettempdir()
-    return usual if len(os.fsencode(usual)) + name_bytes <= SOCKET_PATH_BYTES_MAX else "/tmp"
+    return usual if len(os.fsencode(usual)) + name_bytes <= SOCKET_PATH_BYTES_MAX else SHORT_FOLDER
 
 
 def sockets_of(paths: Paths, environ: Mapping[str, str]) -> Iterator[Path]:
