@@ -27,7 +27,13 @@ SETTLE_S: Final = 300.0
 _UNSAVED_S: Final = 3 * CONFIG.checkpoint_every_s
 """A killed node may lose this much: the interval of checkpoints, and a round."""
 _REPORT_S: Final = 30.0
-FAILURES: Final = ("silent_losses", "unfinished", "models_differing", "false_health_reports")
+FAILURES: Final = (
+    "silent_losses",
+    "unfinished",
+    "models_differing",
+    "false_health_reports",
+    "silent_stalls",
+)
 
 
 @dataclass(slots=True)

@@ -17,6 +17,7 @@ from typing import Any, Final, cast
 import trio
 
 from benchmarks.virtual.machine import TimedLearner, VirtualThread
+from benchmarks.week.disk import Disks
 from benchmarks.week.lineages import Lineages
 from benchmarks.week.runs import Setting
 from murmura.node.amendments.store import Store
@@ -55,6 +56,7 @@ class World:
     network: MemoryNetwork
     nursery: trio.Nursery
     folder: Path
+    disks: Disks
     dht: MemoryDht = dataclasses.field(default_factory=MemoryDht)
     lineages: Lineages = dataclasses.field(default_factory=Lineages)
 

@@ -10,12 +10,12 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
-from unittest import mock
 
 import torch
 import trio
 
 from benchmarks.virtual.swarm import run_virtually
+from benchmarks.week.disk import Disks
 from benchmarks.week.observer import LOOK_S, SETTLE_S, Findings, Observer
 from benchmarks.week.runs import KINDS, MEMBERS_MAX, OWNER, Setting, setting_of
 from benchmarks.week.volunteer import Volunteer, World
@@ -47,15 +47,15 @@ def play(seed: int, files: Path) -> Findings:
 
 def in_world(setting: Setting, script: Callable[[World], Awaitable[T]]) -> T:
     """Run a script in virtual time, reproducibly."""
+    disks = Disks()
 
     async def main(folder: Path) -> T:
         async with MemoryNetwork.open() as network, trio.open_nursery() as nursery:
-            result = await script(World(setting, network, nursery, folder))
+            result = await script(World(setting, network, nursery, folder, disks))
             nursery.cancel_scope.cancel()
         return result
 
-    # No kill falls inside a write, so nothing needs to reach the disk.
-    with tempfile.TemporaryDirectory() as folder, mock.patch("os.fsync", int):
+    with tempfile.TemporaryDirectory() as folder, disks.installed():
         return run_virtually(main, Path(folder), seed=setting.run.seed)
 
 
