@@ -167,6 +167,7 @@ RENAMED: Final = {
     "swarm.script.thread:VectorLearner": "swarm.script.attached:AttachedLearner",
     "swarm.script.thread:model_spec": "swarm.script.attached:model_spec",
     "swarm.script.thread:named_parameters": "swarm.script.attached:named_parameters",
+    "swarm.whole_model.info:check_wishes": "check_node_options",
 }
 """`present module:earlier name` -> its name now, with the module if that is another."""
 _WITH_RENAMED: Final = {_PREFIX + key.partition(":")[0] for key in RENAMED}

@@ -14,6 +14,8 @@ import pytest
 
 from murmura.protocols.earlier_names import MOVED, RENAMED, present_name
 from murmura.swarm.mode import RunContext
+from murmura.swarm.state.part import Part
+from murmura.swarm.whole_model.own_model import OwnModel
 from tests.swarm.collective.test_replica import born
 
 RELIED_ON: Final = {
@@ -138,3 +140,10 @@ def test_a_class_accepts_the_earlier_names_of_arguments_and_attributes():
 
     replica = born()
     assert (replica.difference, replica.goes_on) == (replica.outer_gradient, replica.resume_local)
+    assert OwnModel(keeper=3, part="model", steps=1, unix_s=float)._checkpoints == 3
+
+
+def test_a_part_accepts_both_orders_of_its_arguments():
+    first = ("model", 1, None, None, None, None, (), None)
+    assert Part(*first, 64) == Part(*first, cadence_bytes=64)
+    assert Part(*first, list, 64) == Part(*first, base=list, cadence_bytes=64)

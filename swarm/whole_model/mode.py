@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar, cast
 
 import trio
 from torch import Tensor
@@ -53,6 +53,7 @@ from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.state.initial import InitialState, StartMisfitError
 from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
 from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.whole_model.earlier_hooks import accept_earlier_hooks, builds_own_learner
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S, memory_problem
 from murmura.swarm.whole_model.own_data import adopt_own_data
 from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
@@ -81,6 +82,7 @@ ModelT = TypeVar("ModelT", bound=HasLearner)
 PeerT = TypeVar("PeerT", bound=WholeModelPeer[Any, Any])
 
 
+@accept_earlier_hooks
 class WholeModelMode(Generic[ModelT, PeerT]):
     """One run on this node."""
 
@@ -92,6 +94,10 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     """A member is forgotten when the DHT has not listed it for this long."""
     _run_batch: RunBatch | None = None
     """Runs a training step, if the compute thread does not."""
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        accept_earlier_hooks(cls)
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
@@ -177,7 +183,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
             log.warning("%s", *self._advice)
         return learner
 
-    async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> Learner:
+    async def _new_learner(self, task: Task, batches: Batches, resources: Resources) -> Learner:
         compute = resources.compute
         where: tuple[str, int | None] = compute.device, compute.spare_bytes
         if self._run.security.verify:  # devices and microbatch sizes differ in rounding
@@ -186,7 +192,16 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         learner: Learner = await compute.run_own(
             self._build_learner, task, batches, *where, compute.speedups
         )
-        self._model, self._learner = await self._open_model(learner, resources), learner
+        return learner
+
+    async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> Learner:
+        if builds_own_learner(type(self)._open_model):
+            model = await cast("Any", self._open_model)(task, batches, resources)
+            learner: Learner = model.learner
+        else:
+            learner = await self._new_learner(task, batches, resources)
+            model = await self._open_model(learner, resources)
+        self._model, self._learner = model, learner
         return learner
 
     # --- running ---

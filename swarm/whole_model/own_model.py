@@ -9,6 +9,7 @@ from typing import Final
 
 from torch import Tensor
 
+from murmura.protocols.earlier_names import formerly
 from murmura.swarm.hosting import spool
 from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.learner.model import LocalModel
@@ -22,6 +23,7 @@ log = logging.getLogger(__name__)
 _FUTURE: Final = "its version is beyond the end of the run"
 
 
+@formerly(keeper="checkpoints")
 class OwnModel:
     """Saves and resumes one checkpoint part across restarts.
 

@@ -11,11 +11,12 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.node.errors import ConfigError
+from murmura.node.modes import MODES
 from murmura.node.run.file import run_from_plain
 from tests.node.processes import PATIENCE_S, Daemon, daemons
 from tests.processes import toy_mode
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.guard]
 
 LAUNCHER = (sys.executable, "-P", "-m", "tests.processes.toy_launcher")
 RUN = """\
@@ -41,7 +42,7 @@ def test_a_mode_of_somebody_elses_runs_in_two_daemons_to_the_end(tmp_path: Path)
         stranger = Daemon(tmp_path / "c", "--join", invite)  # a murmura that lacks the mode
         started.append(stranger)
         assert stranger.process.wait(PATIENCE_S) == exit_codes.CONFIG
-        assert "must be one of pipeline, gossip, collective, moe, not toy" in stranger.tail()
+        assert f"must be one of {', '.join(MODES)}, not toy" in stranger.tail()
         second = Daemon(tmp_path / "b", "--join", invite, command=LAUNCHER)
         started.append(second)
         second.wait_ready()
