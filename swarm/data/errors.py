@@ -35,6 +35,10 @@ class UnreadableError(Exception):
     """A file cannot be read as text. The message follows the file's name, as in `is damaged`."""
 
 
+class ParserUnavailableError(UnreadableError):
+    """This machine could not parse a file, which may well be intact."""
+
+
 class DataMismatchError(DataError):
     """The files here are not the ones the run names."""
 

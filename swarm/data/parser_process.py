@@ -8,6 +8,7 @@ Each request is a line of JSON. Responses are frames, prefixed with their kind a
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import os
@@ -20,12 +21,12 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO, Any, BinaryIO, Final
 
-from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.data.formats import opened
 from murmura.swarm.data.parsers import READERS
 from murmura.swarm.data.row_parsers import ROW_READERS
 from murmura.swarm.data.shard_readers import SHARD_READERS
-from murmura.swarm.system.memory_cap import cap_memory
+from murmura.swarm.system.memory_cap import cap_memory, single_threaded_environment
 from murmura.swarm.system.tether import tethered_group
 
 MEMORY_MAX: Final = 1 << 30
@@ -34,7 +35,9 @@ FILE_CPU_S: Final = 600.0
 """CPU time per file. 1,000 pages take a minute on a slow machine; no known valid file needs more."""
 _COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.data.parser_process")
 _FRAME: Final = struct.Struct("<cI")
-_TEXT, _END, _PROBLEM = b"t", b"e", b"p"
+_TEXT, _END, _PROBLEM, _UNAVAILABLE = b"t", b"e", b"p", b"u"
+_CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE)
+"""How a file's content can end a native library."""
 _FORBIDDEN: Final = (
     "socket.",
     "subprocess.",
@@ -86,10 +89,12 @@ class Parser:
                 whole = True
                 if kind == _PROBLEM:
                     raise UnreadableError(content.decode())
+                if kind == _UNAVAILABLE:
+                    raise ParserUnavailableError(content.decode())
                 return
-            raise UnreadableError(_last_words(process.wait()))
+            raise _exit_problem(process.wait())
         except BrokenPipeError as error:
-            raise UnreadableError(_last_words(process.wait())) from error
+            raise _exit_problem(process.wait()) from error
         finally:
             if not whole:
                 self._end()
@@ -100,6 +105,7 @@ class Parser:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
+            env=single_threaded_environment(),
             process_group=tethered_group(),
         )
         return self._process
@@ -111,10 +117,21 @@ class Parser:
             self._process = None
 
 
-def _last_words(code: int) -> str:
+def _exit_problem(code: int) -> UnreadableError:
     if code == -signal.SIGPROF:
-        return f"takes more than {FILE_CPU_S / 60:.0f} minutes to read"
-    return f"crashed the parser (code {code}): it is damaged, or takes more than {MEMORY_MAX >> 30} GiB"
+        return UnreadableError(f"takes more than {FILE_CPU_S / 60:.0f} minutes to read")
+    if -code in _CRASHES:
+        return UnreadableError(
+            f"crashed the parser (code {code}): it is damaged, or takes more than {MEMORY_MAX >> 30} GiB"
+        )
+    if code == -signal.SIGKILL:
+        return ParserUnavailableError(
+            "was not read: the parser was killed, probably for lack of memory"
+        )
+    return ParserUnavailableError(
+        f"was not read: the parser failed on this machine (code {code}); check its memory and"
+        " process limits, and the installed packages"
+    )
 
 
 def _read_frame(stream: IO[bytes]) -> tuple[bytes, bytes] | None:
@@ -141,13 +158,24 @@ def main() -> None:
             armed = True
         try:
             _answer(answers, Path(path), form, encoding, column)
-        except UnreadableError as error:
-            _write(answers, _PROBLEM, str(error))
-        except MemoryError:
-            _write(answers, _PROBLEM, f"takes more than {MEMORY_MAX >> 30} GiB to read")
         except Exception as error:  # noqa: BLE001 - the boundary: whatever a library does with a damaged file
-            _write(answers, _PROBLEM, f"cannot be read: {type(error).__name__}: {error}"[:200])
+            _write(answers, _UNAVAILABLE if _is_local(error) else _PROBLEM, _explain(error))
         answers.flush()
+
+
+def _is_local(error: Exception) -> bool:
+    """Tell whether the machine is at fault, and not the file's content."""
+    if isinstance(error, OSError):
+        return error.errno not in (None, errno.EINVAL)  # a damaged archive causes invalid seeks
+    return isinstance(error, ParserUnavailableError | ImportError)
+
+
+def _explain(error: Exception) -> str:
+    if isinstance(error, UnreadableError):
+        return str(error)
+    if isinstance(error, MemoryError):
+        return f"takes more than {MEMORY_MAX >> 30} GiB to read"
+    return f"cannot be read: {type(error).__name__}: {error}"[:200]
 
 
 def _answer(answers: BinaryIO, path: Path, form: str, encoding: str, column: str) -> None:

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, Final
 from xml.parsers import expat
 
 from murmura.swarm.data.encodings import declared, encodings_of
-from murmura.swarm.data.errors import ENCODING_HINT, UnreadableError
+from murmura.swarm.data.errors import ENCODING_HINT, ParserUnavailableError, UnreadableError
 from murmura.swarm.data.tables import no_column
 
 _BLOCK: Final = 1 << 16
@@ -36,7 +36,7 @@ def read_html(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     try:
         from selectolax.lexbor import LexborHTMLParser
     except ImportError as error:
-        raise missing_package("selectolax", "documents") from error
+        raise missing_package("selectolax", "documents", error) from error
     raw = file.read(_HTML_MAX + 1)
     if len(raw) > _HTML_MAX:
         raise UnreadableError(f"has more than {_HTML_MAX >> 20} MiB in one page")
@@ -184,7 +184,7 @@ def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         import pypdf
         from pypdf.errors import PyPdfError
     except ImportError as error:
-        raise missing_package("pypdf", "documents") from error
+        raise missing_package("pypdf", "documents", error) from error
     try:
         reader = pypdf.PdfReader(file)
         if reader.is_encrypted and not reader.decrypt(""):
@@ -207,7 +207,7 @@ def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
         import pyarrow as pa
         from pyarrow import parquet
     except ImportError as error:
-        raise missing_package("pyarrow", "parquet") from error
+        raise missing_package("pyarrow", "parquet", error) from error
     try:
         table = parquet.ParquetFile(file)
         wanted = column.strip().casefold()
@@ -222,12 +222,26 @@ def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
                 if text and (text := text.replace("\0", "").strip()):
                     yield text + "\0"
     except pa.ArrowException as error:
-        raise UnreadableError(f"is damaged: {error}") from error
+        raise arrow_problem(error) from error
 
 
-def missing_package(package: str, extra: str) -> UnreadableError:
-    """Return the error for a format whose library is not installed."""
-    return UnreadableError(f"needs {package}, of the extra `{extra}`: pip install {package}")
+def missing_package(package: str, extra: str, error: ImportError | None = None) -> UnreadableError:
+    """Return the error for a format whose library cannot be imported."""
+    if error is None or isinstance(error, ModuleNotFoundError):
+        return ParserUnavailableError(
+            f"needs {package}, of the extra `{extra}`: pip install {package}"
+        )
+    return ParserUnavailableError(f"needs {package}, which fails to load: {str(error)[:200]!a}")
+
+
+def arrow_problem(error: Exception) -> Exception:
+    """Return what to raise for an ArrowException. Not all of them mean that the file is damaged."""
+    if isinstance(error, MemoryError):
+        return MemoryError()
+    reason = ascii(str(error)[:200])
+    if isinstance(error, NotImplementedError):
+        return ParserUnavailableError(f"is not supported by the installed pyarrow: {reason}")
+    return UnreadableError(f"is damaged: {reason}")
 
 
 READERS: Final[dict[str, Callable[[BinaryIO, str, str], Iterator[str]]]] = {

@@ -9,9 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any, BinaryIO, Final
 
-from murmura.swarm.data.errors import UnreadableError
 from murmura.swarm.data.number_formats import formatted
-from murmura.swarm.data.parsers import missing_package
+from murmura.swarm.data.parsers import arrow_problem, missing_package
 
 _BATCH_ROWS: Final = 64
 _BUFFER_BYTES: Final = 1 << 20
@@ -23,14 +22,14 @@ def read_parquet_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[st
         import pyarrow as pa
         from pyarrow import parquet
     except ImportError as error:
-        raise missing_package("pyarrow", "huggingface") from error
+        raise missing_package("pyarrow", "huggingface", error) from error
     try:
         table = parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
         for batch in table.iter_batches(_BATCH_ROWS, use_threads=False):
             for row in batch.to_pylist(maps_as_pydicts="strict"):
                 yield json.dumps({name: _plain(value) for name, value in row.items()}, default=str)
     except pa.ArrowException as error:
-        raise UnreadableError(f"is damaged: {error}") from error
+        raise arrow_problem(error) from error
 
 
 def _plain(value: Any) -> Any:
@@ -55,7 +54,7 @@ def read_xlsx_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     try:
         import openpyxl
     except ImportError as error:
-        raise missing_package("openpyxl", "huggingface") from error
+        raise missing_package("openpyxl", "huggingface", error) from error
     book = openpyxl.load_workbook(file, read_only=True, data_only=True, keep_links=False)
     with closing(book):
         for sheet in book.worksheets:

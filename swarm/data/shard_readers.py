@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Final
 
 from murmura.swarm.data.errors import UnreadableError
-from murmura.swarm.data.parsers import missing_package
+from murmura.swarm.data.parsers import arrow_problem, missing_package
 
 SEPARATOR: Final = "\0"
 _PIECE_CHARACTERS: Final = 1 << 18
@@ -30,7 +30,7 @@ def read_parquet_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[s
         batches = table.iter_batches(_BATCH_ROWS, columns=[column], use_threads=False)
         yield from _pieces((text for batch in batches for text in batch[0].to_pylist()), column)
     except arrow.ArrowException as error:
-        raise UnreadableError(f"is damaged: {str(error)[:200]!a}") from error
+        raise arrow_problem(error) from error
 
 
 def read_jsonl_shard(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
@@ -69,7 +69,7 @@ def _pyarrow() -> Any:
     try:
         import pyarrow.parquet
     except ImportError as error:
-        raise missing_package("pyarrow", "huggingface") from error
+        raise missing_package("pyarrow", "huggingface", error) from error
     return pyarrow
 
 

@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from murmura.swarm.data.errors import DataError
-from murmura.swarm.system.memory_cap import cap_memory
+from murmura.swarm.system.memory_cap import cap_memory, single_threaded_environment
 from murmura.swarm.system.tether import tethered_group
 
 if TYPE_CHECKING:
@@ -61,6 +61,7 @@ class TokenizerProcess:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
+                env=single_threaded_environment() | {"RAYON_NUM_THREADS": str(_threads())},
                 process_group=tethered_group(),
             )
             weakref.finalize(self, _end, self._process)
@@ -84,6 +85,13 @@ class TokenizerProcess:
         return [Encoded(*each) for each in answer]
 
 
+def _threads() -> int:
+    """The operator's environment may only lower the count, because each thread takes memory."""
+    wanted = os.environ.get("RAYON_NUM_THREADS", "")
+    count = int(wanted) if wanted.isdecimal() else 0
+    return min(count or os.cpu_count() or 1, _THREADS_MAX)
+
+
 def _end(process: subprocess.Popen[bytes]) -> None:
     with suppress(BrokenPipeError), process:
         process.kill()
@@ -92,7 +100,6 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 def main() -> None:
     """Answer until the input ends."""
     cap_memory(_MEMORY_MAX)
-    os.environ.setdefault("RAYON_NUM_THREADS", str(min(_THREADS_MAX, os.cpu_count() or 1)))
     from tokenizers import Tokenizer
 
     serialized, split_special, reserve_s = json.loads(sys.stdin.readline())

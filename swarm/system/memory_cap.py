@@ -12,6 +12,24 @@ from contextlib import suppress
 from typing import Final
 
 _CHECK_S: Final = 0.02
+_THREAD_POOLS: Final = (
+    "ARROW_IO_THREADS",
+    "BLIS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "OMP_NUM_THREADS",  # also Arrow's pool for computation
+    "OPENBLAS_NUM_THREADS",
+    "RAYON_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+)
+
+
+def single_threaded_environment() -> dict[str, str]:
+    """Return the environment for a child that calls `cap_memory`.
+
+    Libraries start a thread per core, and the limit counts what each reserves: 40 MiB in OpenBLAS.
+    """
+    return os.environ | dict.fromkeys(_THREAD_POOLS, "1")
 
 
 def cap_memory(limit_bytes: int) -> None:

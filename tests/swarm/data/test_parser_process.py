@@ -7,12 +7,14 @@ import signal
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from murmura.swarm.data import parser_process, parsers
-from murmura.swarm.data.errors import UnreadableError
+from murmura.swarm.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.data.legacy.documents import read_documents
 from murmura.swarm.data.parser_process import Parser, _refuse
+from murmura.swarm.huggingface.tokenizer_process import TokenizerProcess
 from tests.swarm.data.samples import docx
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
@@ -100,3 +102,50 @@ def test_a_package_that_is_not_installed_is_named(
         pytest.raises(UnreadableError, match=f"pip install {package.partition('.')[0]}"),
     ):
         list(parsers.READERS[form](file, "", ""))
+
+
+def test_the_parsers_threads_do_not_depend_on_the_parents_environment(tmp_path, monkeypatch):
+    arrow, parquet = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
+    parquet.write_table(arrow.table({"text": ["word"]}), tmp_path / "a")
+
+    def threads(count):
+        for name in ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "ARROW_IO_THREADS"):
+            monkeypatch.setenv(name, str(count))
+        with Parser() as parser:
+            assert list(parser.pieces(tmp_path / "a", "parquet", column="text")) == ["word\0"]
+            return psutil.Process(parser._process.pid).num_threads()
+
+    assert threads(64) == threads(1)
+
+
+def test_the_tokenizers_threads_are_bounded(monkeypatch):
+    tokenizers = pytest.importorskip("tokenizers")
+    monkeypatch.setenv("RAYON_NUM_THREADS", "192")
+    monkeypatch.setenv("TOKENIZERS_PARALLELISM", "true")
+    child = TokenizerProcess(tokenizers.Tokenizer(tokenizers.models.WordLevel({"a": 0}, "a")))
+    assert len(child.encode(["a"] * 100)) == 100
+    assert psutil.Process(child._process.pid).num_threads() <= 10
+    child.close()
+
+
+@pytest.mark.parametrize(
+    ("library", "says"),
+    [
+        ("import os; os._exit(1)", "failed on this machine"),
+        ("import os; os.kill(os.getpid(), 9)", "lack of memory"),
+        ("raise ImportError('failed to map segment')", "fails to load: 'failed to map"),
+        ("raise OSError(5, 'Input/output error')", "Input/output error"),
+    ],
+)
+def test_a_file_is_not_blamed_for_a_fault_of_the_machine(tmp_path, monkeypatch, library, says):
+    (tmp_path / "pyarrow.py").write_text(library)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    with Parser() as parser, pytest.raises(ParserUnavailableError, match=says):
+        list(parser.pieces(Path(__file__), "parquet"))
+
+
+def test_only_invalid_arrow_data_is_called_damaged():
+    arrow = pytest.importorskip("pyarrow")
+    assert "damaged" in str(parsers.arrow_problem(arrow.ArrowInvalid()))
+    assert isinstance(parsers.arrow_problem(arrow.ArrowMemoryError()), MemoryError)
+    assert "not supported" in str(parsers.arrow_problem(arrow.ArrowNotImplementedError()))
