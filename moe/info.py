@@ -76,6 +76,7 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
 INFO: Final = ModeInfo(
     name=MODE,
     summary="feed-forward layers are mixtures of experts distributed over the nodes",
+    sends="activations, gradients and weights",
     build="murmura.moe.mode:MoeMode",
     unused_settings=_unused_settings,
     shown=(

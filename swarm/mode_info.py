@@ -192,6 +192,8 @@ class ModeInfo:
     """Hook, imported once the run is known: (RunContext) -> Mode."""
     shown: tuple[str, ...] = ()
     """The most important keys of the mode's section in `status --json`."""
+    sends: str = "weights and model updates"
+    """What members receive from a node that trains. The node tells its operator at every start."""
     measure: str = ""
     """Hook that imports torch: (run, data path, seconds) -> Iterator[swarm.measuring.Measured]."""
     takes_device: bool = False

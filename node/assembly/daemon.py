@@ -28,6 +28,7 @@ from murmura.node.assembly.amendments import follow_amendments
 from murmura.node.assembly.commands import command_table
 from murmura.node.assembly.connections import Connections
 from murmura.node.assembly.crediting import Crediting
+from murmura.node.assembly.disclosure import disclose
 from murmura.node.assembly.heartbeat import beat, watch_health
 from murmura.node.assembly.joining import Joining
 from murmura.node.assembly.names import Names
@@ -228,6 +229,8 @@ async def serve(
             if opened is not None:
                 node.pausing.embedded = True
                 opened(node)
+            else:
+                infrastructure.start_soon(disclose, node, startup.effective)
             _say_ready(node, supervisor, aloud=opened is None)
             if opened is None and sys.stdout.isatty():
                 infrastructure.start_soon(terminal.show, node)

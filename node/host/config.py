@@ -234,8 +234,31 @@ class Setting:
     key: str
     value: Any
     origin: str
-    """`default`, `file PATH`, `env NAME`, `flag --name` or `last start`."""
+    """`default`, `file PATH`, `env NAME`, `flag --name`, `last start` or `last run`."""
     secret: bool
+
+    @property
+    def is_typed(self) -> bool:
+        """Whether it comes from the command line."""
+        return self.origin.startswith("flag ")
+
+    @property
+    def is_from_environment(self) -> bool:
+        return self.origin.startswith("env ")
+
+    @property
+    def is_configured(self) -> bool:
+        """Whether it comes from the settings file or the environment."""
+        return self.origin.startswith("file ") or self.is_from_environment
+
+    @property
+    def source(self) -> str:
+        """The origin as part of a sentence."""
+        if self.is_typed:
+            return "the command"
+        if self.is_from_environment:
+            return f"the environment variable {env_name(self.key)}"
+        return f"the settings {self.origin}" if self.is_configured else f"the {self.origin}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +268,15 @@ class Effective:
     config: NodeConfig
     paths: Paths
     settings: tuple[Setting, ...]
+
+    def setting(self, key: str) -> Setting:
+        return next(item for item in self.settings if item.key == key)
+
+    def with_values(self, origin: str, /, **values: Any) -> Effective:
+        """Return a copy in which these settings come from `origin`."""
+        config = dataclasses.replace(self.config, **values)
+        origins = {item.key: item.origin for item in self.settings} | dict.fromkeys(values, origin)
+        return Effective(config, self.paths, _settings(config, origins))
 
 
 def flag_name(key: str) -> str:

@@ -17,6 +17,11 @@ class Supervisor:
         environ = os.environ if environ is None else environ
         self._address = environ.get("NOTIFY_SOCKET", "")
 
+    @property
+    def is_present(self) -> bool:
+        """Whether this process runs as a service of systemd."""
+        return bool(self._address)
+
     def ready(self) -> None:
         """The control socket and the listener are up."""
         self._notify("READY=1")

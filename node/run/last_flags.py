@@ -6,7 +6,6 @@ import json
 import logging
 import shlex
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -59,11 +58,7 @@ def with_last_flags(effective: Effective, run: RunID) -> Effective:
         return effective
     unset = {setting.key for setting in effective.settings if setting.origin == "default"}
     values = {key: getattr(stored, key) for key in _KEPT & plain.keys() & unset}
-    settings = tuple(
-        replace(item, value=values[item.key], origin=_ORIGIN) if item.key in values else item
-        for item in effective.settings
-    )
-    return replace(effective, config=replace(effective.config, **values), settings=settings)
+    return effective.with_values(_ORIGIN, **values)
 
 
 def restored_flags(effective: Effective) -> str:

@@ -22,7 +22,7 @@ from murmura.node.host.files import write_atomically
 from murmura.node.host.paths import Paths
 from murmura.node.run.file import data_place, written_pattern
 from murmura.node.run.last_flags import with_last_flags
-from murmura.node.run.membership import kept_addresses
+from murmura.node.run.membership import kept_addresses, read_invite
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
@@ -75,18 +75,15 @@ def with_last_run(effective: Effective) -> Effective:
     last = _read(paths.last_run) or _newest(paths)
     if last is None or (gone and not _is_same_file(last.file, config.run)):
         return effective
+    if (invite := read_invite(config)) and bytes(invite.run) != last.run:
+        return effective  # the last run's data is not meant for this one
     if gone:
         log.warning("%s is gone: resuming the run that was created from it", config.run)
     kept = paths.kept_run(RunID(last.run))
-    config = dataclasses.replace(
-        config,
-        run=str(kept) if last.file and kept.exists() else "",
-        join=config.join or last.join,
-        bootstrap=config.bootstrap or last.bootstrap,
-        data=config.data or last.data,
-        data_folders=config.data_folders or last.data_folders,
-    )
-    effective = dataclasses.replace(effective, config=config)
+    keys = ("join", "bootstrap", "data", "data_folders")
+    unset = {key: getattr(last, key) for key in keys if not getattr(config, key)}
+    file = str(kept) if last.file and kept.exists() else ""
+    effective = effective.with_values("last run", run=file, **unset)
     return effective if gone else with_last_flags(effective, RunID(last.run))
 
 

@@ -171,7 +171,7 @@ def resolve(
       me: None if no node is going to be started.
       run: replaces the setting `run`, for callers without a file.
     """
-    invite = _read_invite(config)
+    invite = read_invite(config)
     spec = run
     if spec is None and config.run:
         spec = read_run_file(Path(config.run).expanduser(), known=known_here(config, paths))
@@ -219,7 +219,8 @@ def resolve(
     )
 
 
-def _read_invite(config: NodeConfig) -> Invite | None:
+def read_invite(config: NodeConfig) -> Invite | None:
+    """Return the invite of the settings, if they have one. Raises ConfigError."""
     if not config.join:
         return None
     try:

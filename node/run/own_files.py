@@ -59,6 +59,11 @@ def with_stored_files(run: RunSpec, folder: Path) -> RunSpec:
     return replace(run, data=replace(run.data, **_keys(_stored(folder))))
 
 
+def stored_place(folder: Path) -> str:
+    """Return the path of the data that this member last brought to a run, or an empty string."""
+    return _stored(folder).pattern
+
+
 def _keys(files: LocalFiles) -> dict[str, Any]:
     return {key: getattr(files, key) for key in LocalFiles.LOCAL}
 

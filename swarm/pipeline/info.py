@@ -90,6 +90,7 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a model split into replicated stages; all peers share every optimizer step (SWARM)",
+    sends="training batches, activations, gradients and weights",
     build="murmura.swarm.pipeline.mode:PipelineMode",
     unused_settings=_unused_settings,
     stepping=lambda run: "shared",

@@ -20,6 +20,7 @@ def _check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 INFO: Final = ModeInfo(
     name=MODE,
     summary="a LoRA expert from each member, chosen per prompt",
+    sends="your expert and its routing key",
     build="murmura.swarm.routed.mode:RoutedMode",
     shown=("step", "steps", "loss", "held_out_loss", "own_expert", "copies", "experts"),
     measure="murmura.swarm.whole_model.measure:measure",

@@ -18,6 +18,7 @@ from murmura.node.host.logs import flush_all
 from murmura.protocols.run import RunSpec
 
 _RESTARTS = "Restarts (see `murmura help troubleshooting`)"
+_OWN_DATA = "Your own data (see `murmura help own-data`)"
 _SETTINGS = {
     "Common options": {
         "join": ("INVITE", "Join a run with an invite from `murmura invite`."),
@@ -45,7 +46,7 @@ _SETTINGS = {
         "shard_cache_mb": ("MB", "Disk space for the shards of a corpus."),
         "data_folders": ("DIR", "Directory in which a run fetched from peers may read text."),
     },
-    "Your own data (see `murmura help own-data`)": {
+    _OWN_DATA: {
         "column": ("NAME", "Column of a table to read as plain text."),
         "prompt_column": ("NAME", "Column with the user's message."),
         "answer_column": ("NAME", "Column with the answer."),
@@ -186,29 +187,31 @@ def _on_text(effective: Effective, text: str, *, start_over: bool = False) -> Ef
     from murmura.node.run.file import read_run_file
 
     config = effective.config
+    has_run_flag = config.run and effective.setting("run").is_typed
+    if Path(text).suffix.lower() == ".toml" and not has_run_flag:
+        return _with(effective, run=text)
+    if effective.setting("data").is_configured:
+        effective = _with(effective, data="")
     if config.join or config.run:
-        if config.data and config.data != text:
+        if effective.config.data not in ("", text):
             raise click.UsageError(
                 f"{text} and --data {config.data} conflict; pass only one of them"
             )
-        changed = dataclasses.replace(config, data=_own_copy(config, text))
-    elif Path(text).suffix.lower() == ".toml":
-        changed = dataclasses.replace(config, run=text)
+        return _with(effective, data=_own_copy(config, text))
+    texts = effective.paths.state_dir / "texts"
+    kept = kept_path(text, texts, model=config.model)
+    if config.model and not kept.exists():
+        amended = None
     else:
-        texts = effective.paths.state_dir / "texts"
-        kept = kept_path(text, texts, model=config.model)
-        if config.model and not kept.exists():
-            amended = None
-        else:
-            amended = run_file_for_text(text, kept, effective.paths, start_over=start_over)
-        before = kept.read_bytes() if kept.exists() else b""
-        file = amended or kept_run_file(text, texts, model=config.model)
-        # Unless it was just replaced, it may be edited, or repeat a run that had its own file.
-        if amended is None and before in (b"", file.read_bytes()):
-            run = read_run_file(file, known=lambda _: True)
-            return _unless_edited(_with(effective, run=str(file)), run, start_over=start_over)
-        changed = dataclasses.replace(config, run=str(file))
-    return dataclasses.replace(effective, config=changed)
+        amended = run_file_for_text(text, kept, effective.paths, start_over=start_over)
+    before = kept.read_bytes() if kept.exists() else b""
+    file = amended or kept_run_file(text, texts, model=config.model)
+    effective = _with(effective, run=str(file))
+    # Unless it was just replaced, it may be edited, or repeat a run that had its own file.
+    if amended is None and before in (b"", file.read_bytes()):
+        run = read_run_file(file, known=lambda _: True)
+        return _unless_edited(effective, run, start_over=start_over)
+    return effective
 
 
 def _unless_edited(effective: Effective, run: RunSpec, *, start_over: bool) -> Effective:
@@ -221,11 +224,36 @@ def _unless_edited(effective: Effective, run: RunSpec, *, start_over: bool) -> E
     file = run_file_to_use(given, run, effective.paths, start_over=start_over)
     if file == given:
         return effective
-    return _with(effective, run=str(file), data=data_place(config) or written_pattern(config))
+    origin = effective.setting("run").origin
+    if not config.data:
+        place = data_place(config) or written_pattern(config)
+        effective = effective.with_values(origin, data=place)
+    return effective.with_values(origin, run=str(file))
 
 
 def _with(effective: Effective, **settings: Any) -> Effective:
-    return dataclasses.replace(effective, config=dataclasses.replace(effective.config, **settings))
+    """Apply settings that follow from the command line."""
+    return effective.with_values("flag TEXT", **settings)
+
+
+def _checked(
+    effective: Effective, *, is_file: bool, start_over: bool
+) -> tuple[Effective, RunSpec | None]:
+    """Read the run file, if there is one, and check the settings against it. Raises NodeError."""
+    if not effective.config.run:
+        return effective, None
+    from murmura.node.run.file import check_node_options, known_here, options_of, read_run_file
+    from murmura.node.run.forecast import check_fits
+    from murmura.node.run.own_files import reading_options
+
+    known = known_here(effective.config, effective.paths)
+    run = read_run_file(Path(effective.config.run).expanduser(), known=known)
+    if not effective.config.join and is_file:
+        effective = _unless_edited(effective, run, start_over=start_over)
+    reading_options(effective.config, run)
+    check_node_options(run, options_of(effective.config))
+    check_fits(run, effective.config)
+    return effective, run
 
 
 @click.command(cls=GroupedCommand)
@@ -253,8 +281,21 @@ def _with(effective: Effective, **settings: Any) -> Effective:
     is_flag=True,
     help="If the run file or the text has changed, start a new run instead of amending the old one.",
 )
+@click.option(
+    "--yes",
+    cls=GroupedOption,
+    heading=_OWN_DATA,
+    is_flag=True,
+    help="Do not ask before new data enters a run, although the command does not name both.",
+)
 def command(
-    *, config_file: str | None, new_epoch: bool, start_over: bool, text: str, **flags: Any
+    *,
+    config_file: str | None,
+    new_epoch: bool,
+    start_over: bool,
+    text: str,
+    yes: bool = False,
+    **flags: Any,
 ) -> None:
     """Run a node in the foreground until Ctrl-C, SIGTERM or `murmura stop`.
 
@@ -265,9 +306,10 @@ def command(
     resumes its last run, with most flags of its last start; it lists them.
 
     Settings can also come from the settings file or MURMURA_* environment variables; `murmura
-    config show` lists them.
+    config show` lists them. To ignore an invite that is stored there, pass --join "".
     """
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
+    from murmura.node.cli.consent import check_starting_options, choice_of, confirm_data
     from murmura.node.run.last_run import RESTARTED, last_run_of, with_last_run
     from murmura.node.run.own_files import reading_options
 
@@ -278,24 +320,20 @@ def command(
 
         config = dataclasses.replace(effective.config, model=model_on_disk(effective.config.model))
         effective = dataclasses.replace(effective, config=config)
-    if os.environ.get(RESTARTED, "") == str(last_run_of(effective.paths)):
-        # The files may have changed since the first start.
-        effective, text = _with(effective, run="", join=""), ""
+    is_restart = os.environ.get(RESTARTED, "") == str(last_run_of(effective.paths))
+    if is_restart:  # the files may have changed since the first start
+        effective = _with(effective, run="", join="", data=given.get("data", ""))
+        text = ""
     is_file = bool(effective.config.run) or Path(text).suffix.lower() == ".toml"
     if text:
         effective = _on_text(effective, text, start_over=start_over)
     effective = with_last_run(effective)
-    if effective.config.run:
-        from murmura.node.run.file import check_node_options, known_here, options_of, read_run_file
-        from murmura.node.run.forecast import check_fits
-
-        known = known_here(effective.config, effective.paths)
-        run = read_run_file(Path(effective.config.run).expanduser(), known=known)
-        if not effective.config.join and is_file:
-            effective = _unless_edited(effective, run, start_over=start_over)
-        reading_options(effective.config, run)
-        check_node_options(run, options_of(effective.config))
-        check_fits(run, effective.config)
+    effective, run = _checked(effective, is_file=is_file, start_over=start_over)
+    if not is_restart and (choice := choice_of(effective, run)):
+        starting = {"--private": given.get("private"), "--start-over": start_over}
+        check_starting_options(effective, choice, [flag for flag in starting if starting[flag]])
+        if not yes:
+            confirm_data(effective, choice, has_text=bool(text), names_settings=bool(config_file))
     from murmura.node.assembly.daemon import run_daemon
     from murmura.node.host.gpu_memory import gpu_memory_bytes
 

@@ -1,0 +1,52 @@
+"""Tells the operator which run a node takes part in, why, and what leaves the machine."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+
+from murmura.node.assembly.node import Node
+from murmura.node.host.config import Effective, NodeConfig
+from murmura.node.host.logs import DISPLAY
+from murmura.node.modes import info_of
+from murmura.node.run.choice import Choice
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
+
+log = logging.getLogger(__name__)
+
+
+async def disclose(node: Node, effective: Effective) -> None:
+    """An invite says nothing about its run, so the second line may have to wait for a peer."""
+    membership = node.membership
+    choice = Choice.of(effective, membership.run_id, membership.spec)
+    log.info("run: %s, because %s", choice.title, choice.reason, extra=DISPLAY)
+    await node.run_known.wait()
+    private = membership.run_key is not None
+    text = what_leaves(node.run, node.config, node.data_place, private=private)
+    log.info("sharing: %s", text, extra=DISPLAY)
+
+
+def what_leaves(run: RunSpec, config: NodeConfig, place: str, *, private: bool) -> str:
+    """Say who can receive what from this node. `place` is where its data is."""
+    audience = "anyone with the invite to" if private else "anyone who finds the public run"
+    if run.security.owner:
+        audience = "the admitted members of"
+    items = "; ".join(_items(run, config, place, private=private))
+    return f"{audience} {run.name} can get from this machine: {items}"
+
+
+def _items(run: RunSpec, config: NodeConfig, place: str, *, private: bool) -> Iterator[str]:
+    if not (config.host or config.train):
+        yield "the run file and relayed traffic"
+        return
+    data = place or ("your data" if run.has_own_data else "the run's data")
+    if isinstance(run.data, DocumentsSpec | ShardsSpec) and (private or config.share_text):
+        yield f"the full text of {data}"
+    elif isinstance(run.data, DocumentsSpec) and not place:
+        yield "the text that it downloads from members"
+    if config.train:
+        yield f"{info_of(run.mode).sends}, which can reveal the content of {data}"
+    else:
+        yield "the weights that it holds, and their results"
+    if isinstance(run.model, HuggingFaceSpec):
+        yield "the files of the base model"

@@ -1,0 +1,122 @@
+"""Keeps data out of a run that the user of `murmura run` may not have meant."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+import psutil
+
+from murmura.node.errors import ConfigError
+from murmura.node.host.config import Effective
+from murmura.node.host.systemd import Supervisor
+from murmura.node.run.choice import Choice
+from murmura.node.run.disk import stored_spec
+from murmura.node.run.last_run import last_data_of
+from murmura.node.run.membership import read_invite
+from murmura.node.run.own_files import stored_place
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import shown
+
+
+def choice_of(effective: Effective, run: RunSpec | None) -> Choice | None:
+    """Return the run of the run file or the invite, if there is either. Raises ConfigError."""
+    invite, join = read_invite(effective.config), effective.setting("join")
+    if invite is None:
+        return Choice.of(effective, run.run_id, run) if run else None
+    if run and run.run_id != invite.run and join.is_configured:
+        raise ConfigError(
+            f"{join.source} has an invite to another run than that of {effective.config.run}",
+            'remove the invite, or ignore it for this start with `murmura run FILE --join ""`',
+        )
+    spec = run or stored_spec(effective.paths.run_dir(invite.run), invite.run)
+    return Choice.of(effective, invite.run, spec)
+
+
+def check_starting_options(effective: Effective, choice: Choice, options: Sequence[str]) -> None:
+    """Raise ConfigError if these options ask for a new run, but an existing one would be joined."""
+    setting, invite = choice.setting, read_invite(effective.config)
+    has_new_data = _has_new_data(effective, choice)
+    has_stored_invite = setting.key == "join" and setting.is_configured
+    returns = not setting.is_typed and effective.paths.run_dir(choice.run_id).exists()
+    brings_data = has_new_data and effective.setting("data").is_typed
+    if options and (has_stored_invite or (returns and brings_data)):
+        raise ConfigError(
+            f"{options[0]} is for a new run, but this command would join the run {choice.title}",
+            f"{choice.reason}. To start a new run: {_new_run_command(effective, options)}",
+        )
+    if "--private" in options and has_new_data and invite and not invite.is_secret:
+        raise ConfigError(
+            f"the run {choice.title} is public, and --private does not change that",
+            "omit --private to join it anyway",
+        )
+
+
+def confirm_data(
+    effective: Effective, choice: Choice, *, has_text: bool, names_settings: bool
+) -> None:
+    """Ask before new data enters a run, unless the command names both. Raises ConfigError, Abort.
+
+    Args:
+      has_text: the command has the argument TEXT, with which it would usually start a run.
+      names_settings: it names its settings file.
+    """
+    run, data = choice.setting, effective.setting("data")
+    if (run.is_typed and data.is_typed) or not _has_new_data(effective, choice):
+        return
+    if run.is_from_environment and data.is_from_environment:
+        return  # a container, whose terminal may be unattended
+    origin = f" (from {data.source})" if data.is_configured else ""
+    what = f"{shown(data.value)}{origin} would enter the run {choice.title}"
+    if _can_ask():
+        click.echo(
+            f"{what}, because {choice.reason}.\n"
+            "Its members may recover your data from what this node trains.\n"
+            f"To start a new run instead: {_new_run_command(effective, ['--private'])}",
+            err=True,
+        )
+        click.confirm("Use this data in that run?", abort=True, err=True)
+        return
+    is_doubtful = _is_used_elsewhere(effective) if run.is_typed else has_text
+    is_deployed = names_settings or run.is_from_environment or data.is_from_environment
+    is_service = (is_deployed or Supervisor().is_present) and not _is_in_login_session()
+    if is_doubtful and not is_service:
+        raise ConfigError(
+            what,
+            f"{choice.reason}. Add --yes to confirm this, or start a new run:"
+            f" {_new_run_command(effective, ['--private'])}",
+        )
+
+
+def _has_new_data(effective: Effective, choice: Choice) -> bool:
+    """A run on shared data takes nothing but the data that has its hash."""
+    if not effective.config.data or (choice.spec and not choice.spec.has_own_data):
+        return False
+    paths, run = effective.paths, choice.run_id
+    return _place(effective) not in (last_data_of(paths, run), stored_place(paths.run_dir(run)))
+
+
+def _is_used_elsewhere(effective: Effective) -> bool:
+    return _place(effective) in map(stored_place, effective.paths.state_dir.glob("runs/*"))
+
+
+def _place(effective: Effective) -> str:
+    return str(Path(effective.config.data).expanduser().absolute())
+
+
+def _new_run_command(effective: Effective, options: Sequence[str]) -> str:
+    words = ["murmura run", shlex.quote(shown(effective.config.data or "PATH")), *options]
+    words += [f'--{key} ""' for key in ("join", "run") if effective.setting(key).is_configured]
+    return f"`{' '.join(words)}`"
+
+
+def _can_ask() -> bool:
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
+def _is_in_login_session() -> bool:
+    """Also true under `nohup`, and with redirected output."""
+    return psutil.Process().terminal() is not None

@@ -1,0 +1,38 @@
+"""Which run the settings select, and why."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from murmura.node.host.config import Effective, Setting
+from murmura.protocols.ids import RunID
+from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import shown
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    run_id: RunID
+    spec: RunSpec | None
+    """None until a peer has sent it."""
+    setting: Setting
+    """`run` or `join`, whichever selects it."""
+
+    @classmethod
+    def of(cls, effective: Effective, run_id: RunID, spec: RunSpec | None) -> Choice:
+        run, join = effective.setting("run"), effective.setting("join")
+        is_by_file = not join.value or (run.value and run.is_typed)
+        return cls(run_id, spec, run if is_by_file else join)
+
+    @property
+    def title(self) -> str:
+        short = self.run_id.short
+        return f"{shown(self.spec.name)} ({short})" if self.spec else short
+
+    @property
+    def reason(self) -> str:
+        if not (self.setting.is_typed or self.setting.is_configured):
+            return "it is this node's last run"
+        if self.setting.key == "join":
+            return f"{self.setting.source} has its invite"
+        return f"{self.setting.source} selects it"
