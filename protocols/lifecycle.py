@@ -188,7 +188,12 @@ TABLE: Final[dict[LifecycleState, dict[type[Event], LifecycleState]]] = {
         DrainAsked: _S.DRAINING,
         LeaveAsked: _S.LEFT,
     },
-    _S.SERVING: {FellBehind: _S.SYNCING, DrainAsked: _S.DRAINING, LeaveAsked: _S.LEFT},
+    _S.SERVING: {
+        FellBehind: _S.SYNCING,
+        Paused: _S.PAUSED,  # a helper, which has nothing to drain
+        DrainAsked: _S.DRAINING,
+        LeaveAsked: _S.LEFT,
+    },
     _S.ISOLATED: {
         Joined: _S.SYNCING,
         Paused: _S.PAUSED,
@@ -274,7 +279,7 @@ class Lifecycle:
                     self._lonely_since_s = now_s
                 effects = self._step(event, reason)
                 if effects and self._joined is not None:
-                    effects += self._step(Joined(now_s, self._joined.reason), self._joined.reason)
+                    effects += self.handle(Joined(now_s, self._joined.reason))
                 return effects
             case DrainAsked(_, reason, deadline_s):
                 return self._step(event, reason, Drain(deadline_s))

@@ -174,7 +174,7 @@ class Amendments:
 
     async def _prepare(self, chain: Chain, scope: trio.CancelScope) -> None:
         with scope:
-            await self._files.offer_parameters(chain)  # members need them while this node is paused
+            await self._files.offer_pending(chain)  # members need them while this node is paused
             await self._node.pausing.may_train.wait()
             await self._files.prepare(chain)
             self._feed(Prepared(trio.current_time(), chain))

@@ -13,6 +13,7 @@ from murmura.node.assembly.crediting import ask_members
 from murmura.node.assembly.generating import generation_commands
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.recording import history_of
+from murmura.node.assembly.sharing import stop_warning
 from murmura.node.assembly.status import SCHEMA_VERSION, build_status
 from murmura.node.assembly.training import TrainingService
 from murmura.node.control.server import Handler, Params
@@ -134,7 +135,8 @@ class _Commands:
         if not 0 <= deadline_s <= 3600:
             raise ControlError("bad-params", "deadline_s must be 0 to 3600 seconds")
         self._node.lifecycle.drain("asked by `murmura stop` or `murmura drain`", float(deadline_s))
-        return {"deadline_seconds": float(deadline_s)}
+        warning = stop_warning(self._node)
+        return {"deadline_seconds": float(deadline_s), **({"warning": warning} if warning else {})}
 
     async def ended(self, params: Params) -> dict[str, Any]:
         """Respond after the drain, with any state that could not be saved and the reason."""

@@ -38,6 +38,7 @@ from murmura.node.assembly.public import serve_public
 from murmura.node.assembly.punching import Punching
 from murmura.node.assembly.reaching import Reaching
 from murmura.node.assembly.recording import Recording
+from murmura.node.assembly.sharing import stop_warning
 from murmura.node.assembly.starter import BuildServices, TrainingStarter
 from murmura.node.assembly.timekeeping import Timekeeping
 from murmura.node.assembly.training import build_services
@@ -390,6 +391,8 @@ async def _work(
         await node.lifecycle.drain_asked.wait()
         if not node.lifecycle.starts_again:
             supervisor.stopping(node.lifecycle.drain_s)
+            if warning := stop_warning(node):
+                log.warning("%s", warning)
         began_s = trio.current_time()
         await node.services.drain(node.lifecycle.drain_s, node.overtime.wait)
         log.info("drained: after_s=%.2f", trio.current_time() - began_s)

@@ -28,6 +28,7 @@ from murmura.node.run.checkpoints import Checkpoints
 from murmura.node.run.membership import Membership
 from murmura.node.security.allowlist import Allowlist
 from murmura.node.security.banning import Banning
+from murmura.node.security.evidence import EvidenceService
 from murmura.node.services import Computes, ServiceGroup, Trains
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.contributions.report import Report
@@ -103,6 +104,8 @@ class Node:
     """Where the operator keeps the run's data. After an amendment, `config` names a stored copy."""
     given: GivenFiles = field(default_factory=GivenFiles)
     """The run's model and text files that this node serves to members."""
+    evidence: EvidenceService | None = None
+    """In a verified run, once it is running. It starts before training, which a pause may delay."""
     lag: LagMeter = field(default_factory=LagMeter)
     skew: ClockSkew = field(default_factory=ClockSkew)
     usage: Usage | None = None

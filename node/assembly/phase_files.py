@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ from murmura.node.amendments.store import Store
 from murmura.node.amendments.text import stage_own_text
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_end import RunEnd
+from murmura.node.assembly.sharing import shares_text
 from murmura.node.errors import NodeError
 from murmura.node.run.file_places import OWN_TEXT, TEXT
 from murmura.node.run.forecast import check_fits
@@ -47,14 +49,20 @@ class PhaseFiles:
         if node.config.host or node.config.train:
             await self._get_parameters(phase)  # in case they were deleted
         await self.offer_parameters(chain)
-        files = {}
         if phase.data is not None:
-            files[folder / TEXT] = phase.data.sha256
-            if node.membership.run_key is not None or node.config.share_text:
-                files[folder / OWN_TEXT] = phase.data.sha256
-        for path, sha256 in files.items():
+            await self._offer_text(phase.data.sha256, folder / TEXT, folder / OWN_TEXT)
+
+    async def offer_pending(self, chain: Chain) -> None:
+        """Offer the files of a phase that this node has not entered yet."""
+        await self.offer_parameters(chain)
+        if chain.phase is not None and (data := chain.phase.data) is not None:
+            staged = partial(self._store.staged_text, data.sha256)
+            await self._offer_text(data.sha256, staged(own=False), staged(own=True))
+
+    async def _offer_text(self, sha256: str, download: Path, own: Path) -> None:
+        for path in (download, own) if shares_text(self._node) else (download,):
             if path.exists():
-                await node.given.offer(path, sha256)
+                await self._node.given.offer(path, sha256)
 
     async def offer_parameters(self, chain: Chain) -> None:
         sha256 = chain.phase.weights if chain.phase else ""

@@ -14,9 +14,10 @@ import trio
 from murmura.node.assembly.node import Node
 from murmura.node.assembly.run_end import RunEnd
 from murmura.node.assembly.shards import ShardSupply
+from murmura.node.assembly.sharing import share_files, shuffled_peers
 from murmura.node.run import model_store
 from murmura.node.run.file import options_of
-from murmura.node.run.file_places import MODEL, OWN_TEXT, text_from_members, who_gets
+from murmura.node.run.file_places import MODEL, text_from_members
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
@@ -26,7 +27,6 @@ from murmura.protocols.run.files import (
     list_of,
     list_untrusted,
 )
-from murmura.swarm.data.corpus.source import save_prepared
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.files.fetching import FileFetcher
 from murmura.swarm.files.sparse_model import SparseModel
@@ -49,8 +49,9 @@ _PATIENCE_S: Final = 5.0
 _DONORS_MAX: Final = 16
 _WHAT_HELPS: Final = {
     "model": "pass a local copy with --model DIR",
-    "text": "pass a local copy with --data PATH; members of a public run serve it only with --share-text",
+    "text": "pass a local copy with --data PATH",
 }
+_PUBLIC_TEXT: Final = "; members of a public run serve it only with --share-text"
 
 
 class _NotNeededError(Exception):
@@ -117,7 +118,7 @@ class RunFiles:
         """Complete a pipeline's base model, to merge adapters into it. Raises DataError, OSError."""
         if self._sparse is not None:
             try:
-                await self._sparse.complete(await self._donors())
+                await self._sparse.complete(await shuffled_peers(self._node))
             except FetchError as error:
                 raise DataError(f"no member serves the rest of the base model: {error}") from error
 
@@ -185,17 +186,18 @@ class RunFiles:
         self.problem = ""  # a member serves it now
         self._told(f"downloading the run's {what}: {done / 1e6:,.1f} of {total / 1e6:,.1f} MB")
 
-    async def _donors(self) -> list[PeerID]:
-        donors = sorted(await self._node.host.peers())
-        self._node.rng.shuffle(donors)
-        return donors
+    def _advice(self, what: str) -> str:
+        is_public_text = what == "text" and self._node.membership.run_key is None
+        return _WHAT_HELPS[what] + (_PUBLIC_TEXT if is_public_text else "")
 
-    async def _retry(self, what: str, fetch: Callable[[Sequence[PeerID]], Awaitable[None]]) -> None:
+    async def _retry(
+        self, what: str, fetch: Callable[[Sequence[PeerID]], Awaitable[object]]
+    ) -> None:
         began_s = trio.current_time()
         while True:
             self._told(f"downloading the run's {what}")
             try:
-                await fetch((await self._donors())[:_DONORS_MAX])
+                await fetch((await shuffled_peers(self._node))[:_DONORS_MAX])
             except DataError as error:
                 await self._refuse(str(error))
             except FetchError as error:
@@ -203,7 +205,7 @@ class RunFiles:
                     raise _NotNeededError from error
                 if trio.current_time() > began_s + _PATIENCE_S:
                     self._say(
-                        f"the run's {what} is not on this machine, and no member serves it ({error}): {_WHAT_HELPS[what]}"
+                        f"the run's {what} is not on this machine, and no member serves it ({error}): {self._advice(what)}"
                     )
             except OSError as error:
                 self._say(f"the run's {what} cannot be stored: {error.strerror or error}")
@@ -223,37 +225,8 @@ class RunFiles:
     # --- serving ---
 
     async def give(self) -> None:
-        """Serve the model, and the text if the run is private or the text is shared or downloaded."""
-        node, data = self._node, self.run.data
-        private = node.membership.run_key is not None
-        try:
-            if isinstance(self.run.model, HuggingFaceSpec):
-                await self._give_model(self.run.model)
-            if not isinstance(data, DocumentsSpec) or not node.config.train:
-                return
-            if self._text is not None:
-                await node.given.offer(self._text, data.sha256)
-            elif private or node.config.share_text:
-                log.info("text: %s", who_gets(private=private))
-                own = self._folder / OWN_TEXT
-                if not own.exists() or not await node.given.offer(own, data.sha256):
-                    await trio.to_thread.run_sync(self._write_text, own, data)
-                    await node.given.offer(own, data.sha256)
-        except (DataError, OSError) as error:  # training reports the same error
-            log.info("not served to members: %s", error)
-
-    async def _give_model(self, model: HuggingFaceSpec) -> None:
-        folder = Path(model.folder)
-        files = await trio.to_thread.run_sync(check_files, folder, model.sha256, model.files)
-        await trio.to_thread.run_sync(_write_list, self._folder / model_store.FILE_LIST, files)
-        await self._node.given.offer(self._folder / model_store.FILE_LIST, model.sha256)
-        for file in files:
-            if self._sparse is None or not is_weight_file(file.name):
-                await self._node.given.offer(folder / file.name, file.sha256)
-
-    def _write_text(self, path: Path, data: DocumentsSpec) -> None:
-        options = options_of(self._node.config)
-        save_prepared(data, path, path=options.data, memory_max_bytes=options.memory_max_bytes)
+        """Serve the run's files until cancelled."""
+        await share_files(self._node, self.run, shards=self.shards is None)
 
 
 def _write_list(path: Path, files: Iterable[NamedFile]) -> None:

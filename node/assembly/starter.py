@@ -7,7 +7,9 @@ from typing import Any, TypeAlias
 
 import trio
 
+from murmura.node.assembly.duties import Duties
 from murmura.node.assembly.node import Node
+from murmura.node.assembly.training import evidence_of
 from murmura.node.host.files import leave_deleted_folder
 from murmura.node.services import Service
 
@@ -29,8 +31,13 @@ class TrainingStarter:
         task_status.started()
         node = self._node
         await node.run_known.wait()
-        await node.pausing.may_train.wait()
-        node.pausing.training_begun = True
+        if node.run.security.verify and node.evidence is None:
+            node.evidence = evidence_of(node)
+            self._nursery.start_soon(node.services.keep_running, node.evidence)
+        is_helper = not (node.config.host or node.config.train or node.pausing.embedded)
+        if not is_helper:  # a helper has nothing to release, and works during a pause
+            await node.services.keep_running(Duties(node, until=node.pausing.may_train))
+            node.pausing.training_begun = True
         node.lifecycle.needs_state(node.run.mode, "loading torch")
         leave_deleted_folder(node.paths.state_dir)
         # In a thread: importing torch takes seconds. A node asked to leave meanwhile does not wait for it.
@@ -38,6 +45,8 @@ class TrainingStarter:
             lambda: list(self._build(node)),
             abandon_on_cancel=True,
         )
+        if is_helper:
+            self._nursery.start_soon(node.services.keep_running, Duties(node))
         for service in services:
             self._nursery.start_soon(node.services.keep_running, service)
         if not services:

@@ -103,13 +103,14 @@ def build_services(node: Node) -> Iterable[Service]:
     )
     if not run.security.verify:
         return (TrainingService(node, build_mode(context), files),)
-    evidence = evidence_of(node)
+    evidence = node.evidence or evidence_of(node)
     mode = build_mode(dataclasses.replace(context, proven=evidence.found))
     assert isinstance(mode, Judging)  # no other run is verified
     evidence.judges = mode.judges
     if isinstance(mode, RemembersJudges):
         evidence.is_judge = mode.is_judge
-    return TrainingService(node, mode, files), evidence
+    training = TrainingService(node, mode, files)
+    return (training,) if evidence is node.evidence else (training, evidence)
 
 
 def _files_of(node: Node, service: str) -> RunFiles:

@@ -15,6 +15,7 @@ from murmura.protocols.run import DocumentsSpec, ExamplesSpec, RunSpec, ShardsSp
 from murmura.protocols.shown import shown
 from murmura.swarm.data.examples.hub import SNAPSHOT
 from murmura.swarm.data.places import is_within
+from murmura.swarm.data.shards.directory import root_of
 
 _OWN_DATA: Final = "YOUR_DATA"
 
@@ -46,12 +47,12 @@ def join_command(membership: Membership, config: NodeConfig, place: str) -> Join
             f"your data stays on this machine: each member replaces {_OWN_DATA} with the path of its own",
         )
     can_share = isinstance(run.data, DocumentsSpec | ShardsSpec)
-    if can_share and _is_served(membership, config):
+    if can_share and _is_served(membership, config, place):
         return JoinCommand(note=who_gets(private=private))
     is_part = any(getattr(run.data, key, "") for key in ("subset", "train_split"))
     word = _shell_word(place, is_part=is_part) or "PATH"
     note = f"this node does not share the run's data: each member needs a copy, and replaces {word} with its path"
-    if can_share and config.train:
+    if can_share and _has_data(config, place):
         note += (
             "; to let anyone who joins download it instead, restart with `murmura run --share-text`"
         )
@@ -68,12 +69,17 @@ def _names_data(run: RunSpec) -> bool:
     return run.has_own_data or isinstance(run.data, ExamplesSpec) or not is_within(pattern, ())
 
 
-def _is_served(membership: Membership, config: NodeConfig) -> bool:
-    """Tell whether members can download the text; see `node.assembly.run_files`."""
+def _is_served(membership: Membership, config: NodeConfig, place: str) -> bool:
+    """Tell whether members can download the text; see `node.assembly.sharing`."""
     if membership.run_key is not None:
-        return config.train or not config.run  # a founder that does not train serves no text
+        return _has_data(config, place) or not config.run
     was_downloaded = not config.data and (membership.folder / TEXT).exists()
-    return config.train and (config.share_text or was_downloaded)
+    return was_downloaded or (config.share_text and _has_data(config, place))
+
+
+def _has_data(config: NodeConfig, place: str) -> bool:
+    """A node that does not train may have a run file that names another machine's path."""
+    return config.train or (bool(place) and root_of(place).exists())
 
 
 def _shell_word(place: str, *, is_part: bool) -> str:

@@ -34,6 +34,8 @@ KEPT_MAX: Final = 256
 ANSWER_BYTES_MAX: Final = 48 * 1024
 """Size limit of one response, which holds the newest proofs."""
 ASK_EVERY_S: Final = 300.0
+_ALONE_S: Final = 2.0
+"""A node that has just started has no peer to ask yet."""
 ASKED_MAX: Final = 3
 ASK_S: Final = 10.0
 WEIGH_EVERY_S: Final = 10.0
@@ -111,9 +113,10 @@ class EvidenceService:
             nursery.start_soon(self._weigh_again)
             task_status.started()
             while True:
-                for peer in (await self._host.peers())[:ASKED_MAX]:
+                peers = await self._host.peers()
+                for peer in peers[:ASKED_MAX]:
                     await self._ask(peer)
-                await trio.sleep(ASK_EVERY_S)
+                await trio.sleep(ASK_EVERY_S if peers else _ALONE_S)
 
     async def drain(self, deadline_s: float) -> None:
         """Nothing to drain."""

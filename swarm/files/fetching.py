@@ -46,8 +46,10 @@ class FileFetcher:
         *,
         bytes_max: int,
         progress: Callable[[int, int], None] = lambda done, total: None,
-    ) -> None:
+    ) -> PeerID:
         """Download the file with this hash, renaming it to `path` when done. Raises FetchError, OSError.
+
+        Returns the first donor that has it.
 
         Args:
           bytes_max: Larger files are rejected.
@@ -61,12 +63,7 @@ class FileFetcher:
             service=FILES_SERVICE,
             progress=progress,
         )
-        author, manifest = await chunks.manifest(donors)
-        try:
-            check_file_untrusted(manifest, bytes_max=bytes_max)
-        except RemoteProtocolError as error:
-            self._blame(author, str(error))
-            raise FetchError(str(error)) from error
+        author, manifest = await self._manifest(chunks, donors, bytes_max)
         partial = path.with_name(path.name + PARTIAL_SUFFIX)
         target = await trio.to_thread.run_sync(_PartialFile, partial, manifest)
         plan = FetchPlan(manifest, donors)
@@ -76,10 +73,45 @@ class FileFetcher:
         if not await self._codec.run_own(target.keep, path, sha256):
             self._blame(author, "sent a file that does not match the requested hash")
             raise FetchError("the downloaded file has the wrong hash")
+        return author
+
+    async def fetch_untrusted(
+        self, name: str, donors: Sequence[PeerID], *, bytes_max: int
+    ) -> tuple[PeerID, bytes]:
+        """Return a donor, and what it serves under a name that is not a hash. Raises FetchError."""
+        chunks = ChunkFetch(
+            self._caller, self._codec, part=name, version=VERSION, service=FILES_SERVICE
+        )
+        donors = [donor for donor in donors if donor not in self._false]
+        author, manifest = await self._manifest(chunks, donors, bytes_max)
+        target = _InMemory(manifest)
+        await chunks.run(FetchPlan(manifest, [author]), target, manifest)
+        return author, bytes(target.content)
+
+    async def _manifest(
+        self, chunks: ChunkFetch, donors: Sequence[PeerID], bytes_max: int
+    ) -> tuple[PeerID, Manifest]:
+        author, manifest = await chunks.manifest(donors)
+        try:
+            check_file_untrusted(manifest, bytes_max=bytes_max)
+        except RemoteProtocolError as error:
+            self._blame(author, str(error))
+            raise FetchError(str(error)) from error
+        return author, manifest
 
     def _blame(self, peer: PeerID, reason: str) -> None:
         self._false.add(peer)
         self._caller.guard.fault(peer, RemoteProtocolError(reason, peer))
+
+
+class _InMemory:
+    def __init__(self, manifest: Manifest) -> None:
+        self._manifest = manifest
+        self.content = bytearray(manifest.byte_count)
+
+    def chunk(self, index: int) -> memoryview:
+        span = self._manifest.chunk_range(index)
+        return memoryview(self.content)[span.start : span.stop]
 
 
 class _PartialFile(ChunkFile):

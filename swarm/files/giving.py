@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import io
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,14 +15,14 @@ from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall, StateReply
 from murmura.protocols.untrusted import decode_untrusted
 from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.files.manifests import manifest_of
+from murmura.swarm.files.manifests import describe, manifest_of
 from murmura.swarm.state.chunks import as_bytes_tensor
 from murmura.swarm.state.manifest import Manifest
 
 
 @dataclass(frozen=True, slots=True)
 class _Given:
-    path: Path
+    source: Path | bytes
     manifest: Manifest
     is_sparse: bool = False
 
@@ -36,7 +37,7 @@ class GivenFiles:
         """Returns where a file may be that is only hashed when a member asks for it."""
         self._hashing = trio.Lock()
         self._damaged: dict[Path, int] = {}
-        """The modification time at which each had the wrong hash."""
+        """The change time at which each had the wrong hash. A repair may keep the modification time."""
 
     def __len__(self) -> int:
         return len(self._files)
@@ -48,6 +49,17 @@ class GivenFiles:
             self._files[sha256] = _Given(path, manifest)
         return manifest is not None
 
+    async def offer_content(self, name: str, content: bytes) -> None:
+        """Serve a list from memory, where it needs no disk space and cannot be deleted."""
+        manifest, _ = await trio.to_thread.run_sync(describe, io.BytesIO(content), name)
+        self._files[name] = _Given(content, manifest)
+
+    async def serves(self, sha256: str) -> bool:
+        """Tell whether a file has been offered and still exists."""
+        if (given := self._files.get(sha256)) is None:
+            return False
+        return isinstance(given.source, bytes) or await trio.Path(given.source).exists()
+
     def withdraw(self, sha256: str) -> None:
         self._files.pop(sha256, None)
 
@@ -58,11 +70,11 @@ class GivenFiles:
     async def _offer_copy(self, sha256: str) -> None:
         for path in self.copies_of(sha256):
             async with self._hashing:
-                if (given := self._files.get(sha256)) and await trio.Path(given.path).exists():
+                if await self.serves(sha256):
                     return
                 self._files.pop(sha256, None)
                 with suppress(OSError):
-                    changed = (await trio.Path(path).stat()).st_mtime_ns
+                    changed = (await trio.Path(path).stat()).st_ctime_ns
                     if self._damaged.get(path) != changed and not await self.offer(path, sha256):
                         self._damaged[path] = changed
 
@@ -91,8 +103,10 @@ class GivenFiles:
 
 def _read(given: _Given, chunk: int) -> bytes | None:
     span = given.manifest.chunk_range(chunk)
+    if isinstance(given.source, bytes):
+        return given.source[span.start : span.stop]
     try:
-        with given.path.open("rb") as file:
+        with given.source.open("rb") as file:
             file.seek(span.start)
             data = file.read(len(span))
     except OSError:

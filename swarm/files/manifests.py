@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.swarm.state.manifest import CHUNK_BYTES, Manifest, NamedSpec
@@ -18,16 +18,20 @@ _BYTES: Final = "bytes"
 
 def manifest_of(path: Path, sha256: str) -> Manifest | None:
     """Read a file and return its manifest, or None on a hash mismatch. Raises OSError."""
-    chunks, whole, size = [], hashlib.sha256(), 0
     with path.open("rb") as file:
-        while data := file.read(CHUNK_BYTES):
-            chunks.append(hashlib.sha256(data).digest())
-            whole.update(data)
-            size += len(data)
-    if whole.hexdigest() != sha256:
-        return None
+        manifest, found = describe(file, sha256)
+    return manifest if found == sha256 else None
+
+
+def describe(file: BinaryIO, name: str) -> tuple[Manifest, str]:
+    """Read a stream, and return its manifest under this name and its hash. Raises OSError."""
+    chunks, whole, size = [], hashlib.sha256(), 0
+    while data := file.read(CHUNK_BYTES):
+        chunks.append(hashlib.sha256(data).digest())
+        whole.update(data)
+        size += len(data)
     tensors = (NamedSpec(_BYTES, "uint8", (size,)),)
-    return Manifest(sha256, VERSION, tensors, CHUNK_BYTES, tuple(chunks))
+    return Manifest(name, VERSION, tensors, CHUNK_BYTES, tuple(chunks)), whole.hexdigest()
 
 
 def check_file_untrusted(manifest: Manifest, *, bytes_max: int) -> None:

@@ -82,7 +82,8 @@ class SparseModel:
 
     async def open(self, donors: Sequence[PeerID]) -> None:
         """Fetch the chunk hashes and the files' headers, and offer the files to members."""
-        manifests = await run_sync(self._stored_manifests) or await self._fetch_manifests(donors)
+        stored = await run_sync(stored_manifests, self._folder, self._named, self._digest)
+        manifests = stored or await self._fetch_manifests(donors)
         self._verified = {file: set() for file in await run_sync(self._create, manifests)}
         for file in self._verified:
             self._given.offer_sparse(file.path, file.manifest)
@@ -101,14 +102,6 @@ class SparseModel:
         async with self._lock:
             await self._fetch({f: [range(f.manifest.byte_count)] for f in self._verified}, donors)
             await run_sync(self._publish)
-
-    def _stored_manifests(self) -> list[Manifest]:
-        with suppress(OSError, RemoteProtocolError, SchemaError):
-            paths = (self._folder / (file.name + _MANIFEST_SUFFIX) for file in self._named)
-            manifests = [decode(Manifest, unpack_untrusted(path.read_bytes())) for path in paths]
-            if manifests_digest(manifests) == self._digest:
-                return manifests
-        return []
 
     async def _fetch_manifests(self, donors: Sequence[PeerID]) -> list[Manifest]:
         problem = "there is no donor"
@@ -186,6 +179,16 @@ class SparseModel:
             with suppress(FileExistsError):
                 (self._folder / named.name).hardlink_to(file.path)
         (self._folder / PARTIAL_LIST).unlink(missing_ok=True)
+
+
+def stored_manifests(folder: Path, weights: Sequence[NamedFile], digest: str) -> list[Manifest]:
+    """Return the manifests of the sorted weight files; none unless all are intact."""
+    with suppress(OSError, RemoteProtocolError, SchemaError):
+        paths = (folder / (file.name + _MANIFEST_SUFFIX) for file in weights)
+        manifests = [decode(Manifest, unpack_untrusted(path.read_bytes())) for path in paths]
+        if manifests_digest(manifests) == digest:
+            return manifests
+    return []
 
 
 def _covering(spans: Iterable[range], chunk_bytes: int) -> set[int]:

@@ -45,6 +45,8 @@ def command(*, deadline: float | None, no_wait: bool, as_json: bool, node: Chose
     with node.connect() as client, node.connect() as end:
         end.ask("ended")
         answer = client.call("drain", **params)
+        if warning := answer.get("warning"):
+            click.echo(f"warning: {warning}", err=True)
         if not no_wait:
             _wait_until_gone(client, answer["deadline_seconds"])
             lost = _lost(end)

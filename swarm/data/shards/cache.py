@@ -10,6 +10,8 @@ from typing import Final
 from murmura.swarm.data.errors import DataError
 from murmura.swarm.state.files import PARTIAL_SUFFIX
 
+FOLDER: Final = "shards"
+"""In a run's directory."""
 SHARD: Final = ".shard"
 """Suffix of a verified download, which is kept for other members."""
 TEXT: Final = ".text"
@@ -28,7 +30,8 @@ class Cache:
 
     def __init__(self, folder: Path, bytes_max: int) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._folder, self._bytes_max = folder, bytes_max
+        self.folder = folder
+        self._bytes_max = bytes_max
         for unfinished in folder.glob(f"*{TEXT}{PARTIAL_SUFFIX}"):
             unfinished.unlink(missing_ok=True)
         found = sorted((path.stat().st_mtime, path) for path in folder.iterdir())
@@ -40,7 +43,7 @@ class Cache:
         return path in self._sizes
 
     def path(self, sha256: str, suffix: str) -> Path:
-        return self._folder / f"{sha256}{suffix}"
+        return self.folder / f"{sha256}{suffix}"
 
     def record(self, *paths: Path) -> None:
         """Account for files that were written or deleted."""
@@ -56,7 +59,7 @@ class Cache:
         Args:
           written: the part of the new file that is on the disk already.
         """
-        free = shutil.disk_usage(self._folder).free - _DISK_RESERVE_BYTES + written
+        free = shutil.disk_usage(self.folder).free - _DISK_RESERVE_BYTES + written
         limit = min(self._bytes_max, self.byte_count + free)
         if self.byte_count + byte_count <= limit:
             return
@@ -64,7 +67,7 @@ class Cache:
             cause = (
                 f"`murmura run --shard-cache-mb {self._bytes_max // 10**6}` allows: raise that limit"
                 if limit == self._bytes_max
-                else f"the disk of {self._folder} has free"
+                else f"the disk of {self.folder} has free"
             )
             raise CacheFullError(
                 f"the shards that are mixed need at least {needed / 1e6:,.1f} MB, more than {cause}"

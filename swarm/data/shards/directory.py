@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 from murmura.protocols.run.files import NamedFile
 from murmura.protocols.run.shard_list import distinct
@@ -19,6 +19,9 @@ from murmura.swarm.data.shards.selection import training_shards
 
 _THREADS_MAX: Final = 8
 
+KnownHashes: TypeAlias = dict[Path, tuple[tuple[int, int, int], str]]
+"""Each file's inode, size and change time when it was read, and its hash."""
+
 
 def shard_paths(place: str, subset: str) -> dict[str, Path]:
     """Return the training shards of a file, directory or glob by name. Raises DataError, OSError."""
@@ -27,11 +30,21 @@ def shard_paths(place: str, subset: str) -> dict[str, Path]:
     return {name: paths[name] for name in training_shards(sizes, paths.get(CARD), subset)}
 
 
-def hashed(paths: Mapping[str, Path]) -> tuple[NamedFile, ...]:
-    """Read all of the files, at about 1 s per GB and core. Raises DataError."""
+def hashed(paths: Mapping[str, Path], known: KnownHashes | None = None) -> tuple[NamedFile, ...]:
+    """Read all of the files, at about 1 s per GB and core. Raises DataError.
+
+    Args:
+      known: is updated, so that a later call reads only the files that have changed.
+    """
+    hashes = {} if known is None else known
 
     def named(name: str) -> NamedFile:
-        return NamedFile(name, paths[name].stat().st_size, sha256_of(paths[name]))
+        path = paths[name]
+        found = path.stat()
+        stamp = found.st_ino, found.st_size, found.st_ctime_ns
+        if path not in hashes or hashes[path][0] != stamp:
+            hashes[path] = stamp, sha256_of(path)
+        return NamedFile(name, found.st_size, hashes[path][1])
 
     try:
         with ThreadPoolExecutor(min(_THREADS_MAX, os.cpu_count() or 1)) as pool:

@@ -22,8 +22,8 @@ from murmura.protocols.run.shard_list import SHARD_LIST_BYTES_MAX, shards_untrus
 from murmura.swarm.data.corpus.encoding import TokenEncoder
 from murmura.swarm.data.errors import DATA_SETTING, DataError
 from murmura.swarm.data.shard_readers import SEPARATOR
-from murmura.swarm.data.shards.cache import Cache
-from murmura.swarm.data.shards.directory import hashed, root_of, shard_paths
+from murmura.swarm.data.shards.cache import FOLDER, Cache
+from murmura.swarm.data.shards.directory import KnownHashes, hashed, root_of, shard_paths
 from murmura.swarm.data.shards.extraction import read_parts
 from murmura.swarm.data.shards.hub import HubDataset
 from murmura.swarm.data.shards.order import Order
@@ -34,11 +34,18 @@ from murmura.swarm.huggingface.tokenizer import load_tokenizer
 from murmura.swarm.state.files import replacing, write_all
 
 SHARD_LIST: Final = "shard-list"
-_CACHE: Final = "shards"
 _VALIDATION: Final = "validation.safetensors"
-"""These three are in a run's directory."""
+"""These two are in a run's directory."""
 CACHE_BYTES: Final = 20 * 10**9
 _PROBE_BYTES: Final = 1 << 16
+
+
+class CorpusMismatchError(DataError):
+    """A copy of the corpus does not give the run's list."""
+
+    def __init__(self, place: str, shards: tuple[NamedFile, ...]) -> None:
+        super().__init__(f"the {len(shards):,} shards of {place} are not those of this run")
+        self.shards = shards
 
 
 def open_shards(run: RunSpec, place: str = "") -> ShardedText:
@@ -81,19 +88,19 @@ def stored_list(data: ShardsSpec, folder: Path) -> tuple[NamedFile, ...]:
     return ()
 
 
-def rebuilt_list(data: ShardsSpec, place: str, hub: HubDataset | None) -> tuple[NamedFile, ...]:
+def rebuilt_list(
+    data: ShardsSpec, place: str, hub: HubDataset | None, known: KnownHashes | None = None
+) -> tuple[NamedFile, ...]:
     """Ask the Hub for the list, or else hash a whole copy. Raises DataError."""
     if hub is None and not place:
         raise DataError(f"this run's shards are not on this machine: point {DATA_SETTING} at them")
     try:
-        shards = hub.shards(data.subset) if hub else hashed(shard_paths(place, data.subset))
+        shards = hub.shards(data.subset) if hub else hashed(shard_paths(place, data.subset), known)
     except OSError as error:
         raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
     raw = list_of(shards)
     if hashlib.sha256(raw).hexdigest() != data.sha256:
-        raise DataError(
-            f"the {len(shards):,} shards of {hub.name if hub else place} are not those of this run"
-        )
+        raise CorpusMismatchError(hub.name if hub else place, shards)
     return _parsed(raw, data)
 
 
@@ -145,7 +152,7 @@ class Opening:
         self._encoder = encoder = TokenEncoder(model, load_tokenizer(check_model(model)), None)
         order = Order(shards, data, context=model.context, seed=run.seed)
         try:
-            store = Store(shards, sources, Cache(folder / _CACHE, cache_bytes), column=data.column)
+            store = Store(shards, sources, Cache(folder / FOLDER, cache_bytes), column=data.column)
         except OSError as error:
             raise DataError(f"cannot store the run's shards: {error.strerror}") from error
         self.text = ShardedText(

@@ -61,10 +61,7 @@ class Store:
 
     def copies_of(self, sha256: str) -> list[Path]:
         """Return where a shard may be on this machine, without blocking."""
-        if (shard := self._by_hash.get(sha256)) is None:
-            return []
-        own = self._sources.own
-        return [self.cache.path(sha256, SHARD), *([own / shard.name] if own else [])]
+        return copy_paths(self._by_hash.get(sha256), self.cache.folder, self._sources)
 
     def fetch(self, shard: int, keep: Collection[int]) -> Path:
         """Return the path of a shard's text, keeping those of some others. Raises DataError."""
@@ -158,6 +155,14 @@ class Store:
                 raise DataError(
                     f"the shard {file.name} cannot be stored: {error.strerror or error}"
                 ) from error
+
+
+def copy_paths(shard: NamedFile | None, cache: Path, sources: Sources) -> list[Path]:
+    """Return where a shard may be: in the cache directory, and then in the operator's copy."""
+    if shard is None:
+        return []
+    download = cache / f"{shard.sha256}{SHARD}"
+    return [download, sources.own / shard.name] if sources.own else [download]
 
 
 def _fault(path: Path, shard: NamedFile) -> str:

@@ -77,6 +77,10 @@ def test_the_text_is_named_unless_this_node_serves_it(tmp_path, flags, data, say
     assert command.text("murmura1x").endswith(" --join murmura1x")
 
 
+def test_a_node_that_does_not_train_serves_a_text_that_it_has(tmp_path):
+    assert not command_for(tmp_path, str(tmp_path), private=True, train=False).data
+
+
 def test_the_place_of_own_data_is_never_named(tmp_path):
     command = command_for(tmp_path, "diary", OwnDataSpec(kind="own"), private=True)
     assert command.text() == "murmura run YOUR_DATA --join INVITE"

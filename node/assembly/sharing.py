@@ -1,0 +1,174 @@
+"""Serves the run's model, text and shards to members, as far as this node has them. Torch-free."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from murmura.node.assembly.node import Node
+from murmura.node.run.file import options_of
+from murmura.node.run.file_places import OWN_TEXT, text_from_members, who_gets
+from murmura.protocols.ids import PeerID
+from murmura.protocols.run import DocumentsSpec, HuggingFaceSpec, RunSpec, ShardsSpec
+from murmura.protocols.run.files import NamedFile, list_of
+from murmura.swarm.data.corpus.source import save_prepared
+from murmura.swarm.data.errors import DataError
+from murmura.swarm.data.shards.directory import root_of
+from murmura.swarm.data.shards.exchange import Members, ShardExchange
+from murmura.swarm.data.shards.opening import SHARD_LIST, sources_of
+from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.files.sparse_model import stored_manifests
+from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.huggingface.folder import (
+    PARTIAL_LIST,
+    SPARSE_SUFFIX,
+    check_files,
+    is_weight_file,
+)
+from murmura.swarm.mode_info import NodeOptions
+
+log = logging.getLogger(__name__)
+
+_POLL_S: Final = 10.0
+_RETRY_MAX_S: Final = 3600.0
+"""An attempt may read a whole dataset."""
+
+
+async def share_files(node: Node, run: RunSpec, *, shards: bool = True) -> None:
+    """Serve the files until cancelled, also after they were deleted and restored.
+
+    Args:
+      run: with its model's local path.
+      shards: False if a `ShardSupply` serves them.
+    """
+    async with trio.open_nursery() as nursery:
+        if isinstance(run.model, HuggingFaceSpec):
+            nursery.start_soon(_repeat, partial(_offer_model, node, run))
+        if isinstance(run.data, DocumentsSpec):
+            # Whether the run may name a path on this machine is checked only with `train`.
+            options = replace(options_of(node.config), train=True)
+            nursery.start_soon(_repeat, partial(_offer_text, node, run, options))
+        if isinstance(run.data, ShardsSpec) and shards:
+            nursery.start_soon(_share_shards, node, run.data)
+
+
+def shares_text(node: Node) -> bool:
+    """Tell whether the operator lets members download this machine's copy of the run's data."""
+    return node.membership.run_key is not None or node.config.share_text
+
+
+async def shuffled_peers(node: Node) -> list[PeerID]:
+    peers = sorted(await node.host.peers())
+    node.rng.shuffle(peers)
+    return peers
+
+
+def shard_exchange(node: Node, data: ShardsSpec) -> ShardExchange:
+    sources = sources_of(
+        data,
+        node.data_place,
+        uses_token=bool(node.config.run),
+        download_bytes_max=node.config.fetch_max_mb * 10**6,
+    )
+    members = Members(
+        connected=partial(shuffled_peers, node),
+        is_private=node.membership.run_key is not None,
+        name_of=lambda peer: node.names.get(peer, peer.short),
+    )
+    return ShardExchange(data, node.membership.folder, sources, members, place=node.data_place)
+
+
+async def serve_shards(node: Node, exchange: ShardExchange, shards: tuple[NamedFile, ...]) -> None:
+    if shares_text(node):
+        log.info("text: %s", who_gets(private=node.membership.run_key is not None))
+    await exchange.serve(node.given, shards, shares=shares_text(node))
+
+
+def stop_warning(node: Node) -> str:
+    """Say what members lose when this node stops; empty if they do not depend on its corpus."""
+    run = node.membership.spec
+    if run is None or not isinstance(run.data, ShardsSpec) or run.data.hub:
+        return ""
+    serves_copy = shares_text(node) and node.data_place and root_of(node.data_place).exists()
+    step = node.progress().step or node.checkpoints.status()["version"] or 0
+    if not (serves_copy and node.lifecycle.snapshot.peers and step < run.training.steps):
+        return ""
+    return (
+        "this node serves the run's shards: unless another member has the corpus, training waits"
+        " until it returns; a node keeps serving them during `murmura pause`"
+    )
+
+
+async def _repeat(offer: Callable[[], Awaitable[None]], *, until_done: bool = False) -> None:
+    pause_s = _POLL_S
+    while True:
+        try:
+            await offer()
+        except (DataError, OSError) as error:  # a node that needs the file reports it
+            log.info("not served to members: %s", error)
+            pause_s = min(_RETRY_MAX_S, 2 * pause_s)
+        else:
+            if until_done:
+                return
+            pause_s = _POLL_S
+        await trio.sleep(pause_s)
+
+
+async def _offer_model(node: Node, run: RunSpec) -> None:
+    model, given = run.model, node.given
+    assert isinstance(model, HuggingFaceSpec)
+    folder = Path(model.folder)
+    if not await trio.Path(folder).is_dir():
+        return
+    files = await trio.to_thread.run_sync(
+        check_files, folder, model.sha256, model.files, abandon_on_cancel=True
+    )
+    await given.offer_content(model.sha256, list_of(files))
+    missing = [file for file in files if not await given.serves(file.sha256)]
+    if missing and await trio.Path(folder, PARTIAL_LIST).exists():
+        weights = sorted(file for file in files if is_weight_file(file.name))
+        digest = getattr(run.table, "weights_sha256", "")
+        manifests = await trio.to_thread.run_sync(stored_manifests, folder, weights, digest)
+        for file, manifest in zip(weights, manifests, strict=False):
+            given.offer_sparse(folder / (file.name + SPARSE_SUFFIX), manifest)
+        missing = [file for file in missing if file not in weights]
+    for file in missing:
+        await given.offer(folder / file.name, file.sha256)
+
+
+async def _offer_text(node: Node, run: RunSpec, options: NodeOptions) -> None:
+    """A downloaded text is passed on. The operator's own needs consent."""
+    data, folder = run.data, node.membership.folder
+    assert isinstance(data, DocumentsSpec)
+    if await node.given.serves(data.sha256):
+        return
+    if (download := text_from_members(run, options, folder)) is not None:
+        if download.exists() and not await node.given.offer(download, data.sha256):
+            raise DataError(f"{download} is damaged")
+    elif shares_text(node):
+        own = folder / OWN_TEXT
+        if not own.exists() or not await node.given.offer(own, data.sha256):
+            place = node.data_place if options.data == str(own) else options.data
+            save = partial(save_prepared, path=place, memory_max_bytes=options.memory_max_bytes)
+            await trio.to_thread.run_sync(save, data, own)
+            if not await node.given.offer(own, data.sha256):
+                raise DataError(f"{place} has changed")
+        log.info("text: %s", who_gets(private=node.membership.run_key is not None))
+
+
+async def _share_shards(node: Node, data: ShardsSpec) -> None:
+    exchange = shard_exchange(node, data)
+
+    async def offer() -> None:
+        async with ComputeThread("shards", nice=node.config.nice) as hashing:
+            shards = await exchange.shard_list(FileFetcher(node.caller, hashing))
+        await serve_shards(node, exchange, shards)
+
+    if node.data_place or (node.membership.folder / SHARD_LIST).exists():
+        await _repeat(offer, until_done=True)
